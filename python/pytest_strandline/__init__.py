@@ -9,7 +9,7 @@ test first uses a fixture.
 | `kafka_bootstrap` | session | its address for any client, "127.0.0.1:port" |
 | `kafka_schema_registry` | session | the URL of its schema registry, for the serializers of any client |
 | `kafka_topic` | test | a new topic, a `strandline.testing.KafkaTopic`: a `str` that is its name |
-| `kafka_topic_factory` | test | creates topics for this test: `kafka_topic_factory("dead-letters", partitions=2)` |
+| `kafka_topic_factory` | test | creates topics for this test: `kafka_topic_factory("dead-letters", num_partitions=2)` |
 | `kafka_producer` | test | a `strandline.Producer` with `linger.ms` 0, because a test waits for each of its records |
 | `kafka_consumer` | test | a `strandline.Consumer` of `kafka_topic`, from its start; iteration stops at its end |
 | `kafka_explore` | test | `strandline.explore.explore`, which fails the test if a fault makes a program lose work |
@@ -20,8 +20,8 @@ keys), `strandline_topic_config` (the same for the topics of the fixtures), `str
 `strandline_fresh`.
 
 `@pytest.mark.kafka(fresh=True)` gives a test an empty cluster of its own; `strandline_fresh = true` does so for all.
-`@pytest.mark.kafka(config={...}, topic_config={...}, partitions=n)` configures another cluster, or another topic, for
-one test, a class or a module; its values are added to the options. Tests whose clusters have the same config share one.
+`@pytest.mark.kafka(config={...}, topic_config={...}, num_partitions=n)` configures another cluster, or another topic,
+for one test, a class or a module; its values are added to the options. Tests with the same config share one cluster.
 `tls=True` and `users={"app": "secret"}` protect it: `kafka_cluster.client_config("app")` has what a client needs.
 `acls=[Acl(...)]` says what the users may do.
 `seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
@@ -98,8 +98,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Declare the marker."""
     config.addinivalue_line(
         "markers",
-        "kafka(fresh=False, config={}, topic_config={}, partitions=n, clock='system', tls=False, users={}, acls=[], "
-        "seed=function): whether the test has an empty cluster of its own, "
+        "kafka(fresh=False, config={}, topic_config={}, num_partitions=n, clock='system', tls=False, users={}, "
+        "acls=[], seed=function): whether the test has an empty cluster of its own, "
         "the broker and topic keys, by Kafka's names, the partitions, the clock ('system' or 'manual'), TLS, the users "
         "with their passwords, what they may do, and what fills the cluster of this test's Kafka fixtures",
     )
@@ -233,13 +233,13 @@ def kafka_schema_registry(kafka_cluster: Cluster) -> str:
 def kafka_topic_factory(
     request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
 ) -> Iterator[TopicFactory]:
-    """Create topics for this test: call it with a suffix for the name, `partitions` and `config`, all optional."""
+    """Create topics for this test: call it with a suffix for the name, `num_partitions` and `config`, all optional."""
     from strandline.testing import TopicFactory
 
     node = request.node
     requested = _options.requested(node)
     config = {**_options.pairs(request.config, "strandline_topic_config"), **requested["topic_config"]}
-    partitions = requested["partitions"] or _options.partitions(request.config)
+    partitions = requested["num_partitions"] or _options.partitions(request.config)
     factory = _kafka_run.factories[node.nodeid] = TopicFactory(kafka_cluster, node.name, partitions, config)
     _kafka_cleanup.callback(_delete_topics, factory)
     yield factory
@@ -270,9 +270,7 @@ def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _k
 @pytest.fixture
 def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_cleanup: ExitStack) -> Consumer:
     """A consumer of `kafka_topic`, from its start; iteration stops at the topic's end, `poll(timeout=...)` waits."""
-    return _kafka_cleanup.enter_context(
-        kafka_cluster.consumer(kafka_topic, auto_offset_reset="earliest", stop_at_end=True)
-    )
+    return _kafka_cleanup.enter_context(kafka_cluster.consumer(kafka_topic, start="earliest", stop_at_end=True))
 
 
 @pytest.fixture

@@ -10,25 +10,31 @@ if TYPE_CHECKING:
     from strandline.testing import ClusterSpec
 
 # The marker's values that the nearest marker sets alone. The dicts of all markers are merged.
-_SINGLE = ("fresh", "partitions", "clock", "tls", "users", "acls", "seed")
+_SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed")
 
 
 def requested(node: pytest.Item) -> dict[str, Any]:
     """Return the marker values of a test, of its parameters, of its class and of its module; the nearest wins."""
     values: dict[str, Any] = {"config": {}, "topic_config": {}, **dict.fromkeys(_SINGLE)}
     for marker in markers(node):
-        wrong = [f"{name}=" for name in marker.kwargs if name not in values] + [repr(value) for value in marker.args]
+        given = dict(marker.kwargs)
+        if "partitions" in given:
+            from strandline._arguments import convert
+
+            names = {name: given.pop(name, None) for name in ("num_partitions", "partitions")}
+            given["num_partitions"] = convert.either(**names)
+        wrong = [f"{name}=" for name in given if name not in values] + [repr(value) for value in marker.args]
         if wrong:
             pytest.fail(
                 f"{node.nodeid}: pytest.mark.kafka does not take {', '.join(wrong)}: it takes fresh=True, "
-                "config={...}, topic_config={...}, partitions=n, clock='manual', tls=True, users={...}, acls=[...] "
+                "config={...}, topic_config={...}, num_partitions=n, clock='manual', tls=True, users={...}, acls=[...] "
                 "and seed=function",
                 pytrace=False,
             )
         for name in ("config", "topic_config"):
-            values[name] = {**marker.kwargs.get(name, {}), **values[name]}
+            values[name] = {**given.get(name, {}), **values[name]}
         for name in _SINGLE:
-            values[name] = marker.kwargs.get(name) if values[name] is None else values[name]
+            values[name] = given.get(name) if values[name] is None else values[name]
     return values
 
 

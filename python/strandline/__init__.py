@@ -4,10 +4,10 @@ A real broker in this process, or a client of any Kafka cluster:
 
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
-...     topic = cluster.create_topic("flights", partitions=4)
+...     topic = cluster.create_topic("flights", num_partitions=4)
 ...     with cluster.producer(acks="all") as producer:
 ...         _ = producer.send("flights", key=b"UA", value=b"EWR-IAH")
-...     for message in cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True):
+...     for message in cluster.consumer("flights", start="earliest", stop_at_end=True):
 ...         print(message.key, message.value)
 b'UA' b'EWR-IAH'
 
@@ -17,7 +17,7 @@ b'UA' b'EWR-IAH'
 >>> async def main():
 ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
 ...         await asyncio.gather(*[producer.send("flights", carrier) for carrier in ("UA", "AA")])
-...         async with cluster.async_consumer("flights", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+...         async with cluster.async_consumer("flights", start="earliest", stop_at_end=True) as consumer:
 ...             return [message.value async for message in consumer]
 >>> asyncio.run(main())
 [b'UA', b'AA']
@@ -25,7 +25,7 @@ b'UA' b'EWR-IAH'
 `connect("kafka.example:9092")` returns the same producer, consumer, topic and admin client for a cluster that runs
 elsewhere, and `open_log("/var/lib/kafka")` reads the topics in the data dir of a stopped broker. Kafka's configuration
 keys are keywords with underscores. Kafka's errors are exceptions, in `strandline.errors`. The admin client returns
-named tuples, which are in `strandline.types`.
+named tuples, which are in `strandline.types`. `strandline.typing` describes the types of arguments.
 
 The broker, its log and the clients are written in Rust, in the extension module ``strandline._strandline``; this
 package is their Python interface.
@@ -64,14 +64,14 @@ from strandline._strandline import (
     open_log,
 )
 from strandline.differences import Differences
-from strandline.errors import KafkaError
+from strandline.errors import KafkaError, StrandlineError
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
 from strandline.requests import Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
-from strandline.types import TopicPartition
+from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
     from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, table
@@ -127,10 +127,12 @@ __all__ = [
     "RequestFault",
     "Requests",
     "Scan",
+    "StrandlineError",
     "Stream",
     "Topic",
     "TopicPartition",
     "Transaction",
+    "Worked",
     "__version__",
     "committed",
     "connect",

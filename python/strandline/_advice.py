@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-_LIST_TOPICS = "write client.admin().list_topics()"
+_LIST_TOPICS = "write client.topics()"
 _OF_FRAMES = [
     *("agg", "describe", "drop_duplicates", "dtypes", "filter", "group_by", "groupby", "iloc", "info", "iter_rows"),
     *("iterrows", "join", "loc", "merge", "plot", "query", "sample", "shape", "sort", "sort_values", "to_dict"),
     *("to_dicts", "unique", "value_counts", "with_columns"),
 ]
-_CSV = 'scan(key="utf8", value="json", headers=False)'
+_CSV = 'scan(key_format="text", value_format="json", headers=False)'
 _OF_TABLES = {
     **dict.fromkeys(_OF_FRAMES, "it is not a frame yet; call to_pandas() or to_polars() first"),
     **dict.fromkeys(("df", "toPandas", "to_df"), "write to_pandas()"),
@@ -30,8 +30,8 @@ _ADVICE = {
         "consume": "write poll(max_records=..., timeout=...)",
         "list_topics": _LIST_TOPICS,
         "topics": _LIST_TOPICS,
-        "partitions_for_topic": "client.topic(name).partitions is their number",
-        "get_watermark_offsets": "write beginning_offsets([partition]) and end_offsets([partition])",
+        "partitions_for_topic": "client.topic(name).num_partitions is their number",
+        "get_watermark_offsets": "write earliest_offsets([partition]) and latest_offsets([partition])",
         "commit_async": "write commit(), or leave the commits to enable_auto_commit",
         "store_offsets": "write commit(message), with enable_auto_commit=False",
     },
@@ -39,7 +39,7 @@ _ADVICE = {
     "Topic": {
         **_OF_TABLES,
         **{name: f"write scan().{name}" for name in ("columns", "schema")},
-        **{name: f"write scan().{name}(...)" for name in ("count", "select", "to_duckdb", "write_parquet")},
+        **{name: f"write scan().{name}(...)" for name in ("count", "select")},
         **dict.fromkeys(("send", "produce"), "write client.producer().send(topic.name, value)"),
     },
 }

@@ -163,7 +163,7 @@ def _first_records(topic: Topic) -> preview.Cells:
     if preview.has_objects(scan, _FIRST):
         # Other text begins with a brace too; it is shown as bytes.
         with suppress(ValueError):
-            return preview.cells(topic.scan(value="json", limit=_FIRST)._native, _FIRST)
+            return preview.cells(topic.scan(value_format="json", limit=_FIRST)._native, _FIRST)
     return preview.cells(scan, _FIRST)
 
 

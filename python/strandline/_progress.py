@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._strandline import NativeBatch, NativeBatches
+    from strandline.types import MoveProgress
 
 # Whether to show a bar, or a function that gets the number of offsets read and the total.
 Progress: TypeAlias = bool | Callable[[int, int], object]
@@ -42,6 +43,18 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
             yield lambda done, failed: _worked(bar, done, failed)
     else:
         yield None
+
+
+def of_moves() -> Callable[[MoveProgress], None]:
+    """Return a function that shows the progress of moves as a bar. The bar ends when the function is dropped."""
+    bar = needs("tqdm.auto", "progress=True (a function does without)").tqdm(desc="moves", unit=" partitions")
+
+    def show(progress: MoveProgress) -> None:
+        bar.total = progress.partitions
+        _moved(bar, progress.partitions_done)
+        bar.refresh()
+
+    return show
 
 
 def _worked(bar: Any, done: int, failed: int) -> None:

@@ -7,50 +7,32 @@ from collections.abc import (
     Callable,
     Coroutine,
     Generator,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
 )
 from collections.abc import Set as AbstractSet
 from contextvars import Context
-from datetime import date as _date
 from datetime import datetime as _datetime
-from datetime import timedelta as _timedelta
 from os import PathLike
 from pathlib import Path
 from re import Pattern
-from ssl import SSLContext
 from types import TracebackType
-from typing import Any, ClassVar, Final, Literal, NoReturn, Protocol, SupportsIndex, TypeAlias, TypeVar, final
+from typing import Any, Final, Literal, NoReturn, TypeVar, final
 
+import duckdb
 import pandas
 import polars
 import pyarrow
-from typing_extensions import Buffer, Required, Self, TypedDict, Unpack, disjoint_base
+from typing_extensions import Self, Unpack, disjoint_base
 
-from strandline._arguments import (
-    Configs,
-    Duration,
-    Names,
-    Numbers,
-    Partition,
-    Partitions,
-    PathName,
-    Settings,
-    Size,
-    TopicName,
-    Topics,
-)
-from strandline._pipelines.specs import Rows, Table
-from strandline._workers.pool import Worked
 from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.pipeline import Pipeline
 from strandline.queue import AsyncQueue, Queue
 from strandline.requests import Requests
-from strandline.scan import Committed, Preview, Progress, Scan
+from strandline.scan import Preview, Progress, Scan
 from strandline.stream import Stream
 from strandline.types import (
     Acl,
@@ -77,6 +59,37 @@ from strandline.types import (
     TransactionDescription,
     TransactionListing,
     User,
+    Worked,
+)
+from strandline.typing import (
+    ArrowArray,
+    ArrowSchema,
+    ArrowStream,
+    AsyncRebalanceCallback,
+    Bytes,
+    Configs,
+    ConfigValue,
+    Duration,
+    Format,
+    Headers,
+    Mask,
+    Moment,
+    Moments,
+    Names,
+    Numbers,
+    OffsetRanges,
+    Offsets,
+    Partition,
+    Partitions,
+    PathName,
+    Payload,
+    PipelineOptions,
+    Position,
+    RebalanceCallback,
+    Settings,
+    Size,
+    TopicName,
+    Topics,
 )
 
 __all__ = [
@@ -127,81 +140,6 @@ __all__ = [
 __version__: Final[str]
 
 _T = TypeVar("_T")
-_Later: TypeAlias = Coroutine[Any, Any, _T]
-_Bytes: TypeAlias = Buffer | str
-_Payload: TypeAlias = _Bytes | dict[Any, Any] | list[Any] | _Dataclass | _Model
-_Config: TypeAlias = (
-    str | int | float | bool | _timedelta | PathLike[str] | Sequence[str] | SSLContext | Callable[[], Any] | None
-)
-_Headers: TypeAlias = Mapping[str, _Bytes | None] | Iterable[tuple[str, _Bytes | None]]
-# Milliseconds since 1970 (an int, or text of digits), a date or datetime, or text in ISO 8601; without a zone in UTC.
-_Mask: TypeAlias = (
-    list[str]
-    | Callable[[str, bytes | None, bytes | None], tuple[bytes | None, bytes | None]]
-    | Callable[
-        [str, bytes | None, bytes | None, list[tuple[str, bytes | None]]], tuple[bytes | None, bytes | None, _Headers]
-    ]
-)
-_Moment: TypeAlias = int | _date | str
-
-class _PipelineOptions(TypedDict, total=False):
-    inputs: Required[Mapping[str, Rows | Table | TopicName]]
-    output: TopicName | None
-    key: str | list[str] | Mapping[str, str | list[str]] | None
-    value_format: Literal["json", "json-schema", "avro", "protobuf"]
-    window: Duration | None
-    lateness: Duration
-    idle: Duration | None
-    start: Any
-    batch_rows: int
-    memory: Size
-
-class _Dataclass(Protocol):
-    __dataclass_fields__: ClassVar[dict[str, Any]]
-
-class _Model(Protocol):
-    def model_dump_json(self) -> str: ...
-
-class _Schema(Protocol):
-    def __arrow_c_schema__(self) -> object: ...
-
-class _Stream(Protocol):
-    def __arrow_c_stream__(self, requested_schema: Any = None) -> object: ...
-
-class _Array(Protocol):
-    def __arrow_c_array__(self, requested_schema: Any = None) -> Any: ...
-
-_Position: TypeAlias = (
-    SupportsIndex
-    | Mapping[Any, SupportsIndex]
-    | Sequence[SupportsIndex]
-    | _datetime
-    | _date
-    | _timedelta
-    | str
-    | Committed
-)
-_Decoding: TypeAlias = Literal["binary", "utf8", "int16", "int32", "int64", "float32", "float64"]
-_Callback: TypeAlias = Callable[[list[TopicPartition]], object]
-_AsyncCallback: TypeAlias = Callable[[list[TopicPartition]], Awaitable[object] | object]
-_Offsets: TypeAlias = (
-    dict[TopicPartition, int]
-    | dict[TopicPartition, CommittedOffset]
-    | dict[TopicPartition, int | CommittedOffset]
-    | dict[tuple[str, int], int]
-    | dict[tuple[str, int], CommittedOffset]
-    | dict[tuple[str, int], int | CommittedOffset]
-)
-_Ranges: TypeAlias = dict[TopicPartition, tuple[int, int]] | dict[tuple[str, int], tuple[int, int]]
-_Times: TypeAlias = (
-    dict[TopicPartition, int]
-    | dict[TopicPartition, _datetime]
-    | dict[TopicPartition, _date]
-    | dict[TopicPartition, str]
-    | dict[TopicPartition, _Moment]
-    | dict[tuple[str, int], int]
-    | dict[tuple[str, int], _Moment]
-)
 
 def main(argv: Sequence[str | PathLike[str]]) -> int:
     """Runs the command line `argv` (program name first) with the GIL released, and returns its exit code."""
@@ -212,7 +150,7 @@ def connect(
     schema_registry: str | Sequence[str] | dict[str, str] | None = None,
     store: str | PathLike[str] | dict[str, str] | None = None,
     config: Settings | None = None,
-    **configs: _Config,
+    **configs: ConfigValue,
 ) -> Client:
     """Create a client of a Kafka cluster that runs elsewhere. The first request opens the first connection.
 
@@ -221,7 +159,7 @@ def connect(
     bootstrap_servers : str or list of str, optional
         Addresses of brokers: `"host:port"`, several joined by commas or in a list. By default those in `config`.
     schema_registry : str, list of str or dict, optional
-        The URL of the schema registry for `scan(value="schema")` and its relatives, as in
+        The URL of the schema registry for `scan(value_format="schema")` and its relatives, as in
         `"https://user:password@registry:8081"`; or a dict with the keys of Confluent's clients: `url`,
         `basic.auth.user.info`, `bearer.auth.token`, `ssl.ca.location`, ... Without `ssl` keys of its own, it has those of
         the Kafka client. By default the `schema.registry.url` in `config`.
@@ -248,7 +186,7 @@ def connect(
     >>> import strandline as sl
     >>> with sl.Cluster() as cluster:
     ...     with sl.connect(cluster.bootstrap_servers, client_id="tour") as client:
-    ...         client.create_topic("flights", partitions=2).name
+    ...         client.create_topic("flights", num_partitions=2).name
     'flights'
     """
 
@@ -295,7 +233,7 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
     >>> data = sl.open_log(folder.name)
     >>> data.topics()
     ['flights']
-    >>> data.topic("flights").scan(columns=["offset", "key"], key="utf8").to_polars().rows()
+    >>> data.topic("flights").scan(columns=["offset", "key"], key_format="text").to_polars().rows()
     [(0, 'UA'), (1, 'AA')]
     """
 
@@ -328,6 +266,8 @@ class _Convert:
     def numbers(name: str, value: object) -> list[int]: ...
     @staticmethod
     def micros(texts: Sequence[str]) -> list[int | None]: ...
+    @staticmethod
+    def either(**names: _T | None) -> _T | None: ...
 
 class _Connected:
     """What `Cluster` and `Client` have in common."""
@@ -335,19 +275,20 @@ class _Connected:
     def create_topic(
         self,
         name: TopicName,
-        partitions: int = 1,
+        num_partitions: int | None = None,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        **configs: _Config,
+        partitions: int | None = None,
+        **configs: ConfigValue,
     ) -> Topic:
         """Create a topic and return it. When this returns, every reachable broker of this package knows the topic.
 
         Parameters
         ----------
         name : str
-        partitions : int, default 1
+        num_partitions : int, default 1
         replication_factor : int, optional
             By default the broker's `default.replication.factor`.
         config, **configs
@@ -355,6 +296,8 @@ class _Connected:
             `config`.
         exist_ok : bool, default False
             If the topic exists, return it as it is, whatever its partitions and configs are.
+        partitions : int, optional
+            Another name for `num_partitions`.
 
         Raises
         ------
@@ -371,6 +314,14 @@ class _Connected:
         Parameters
         ----------
         name : str
+        """
+    def topics(self, internal: bool = False) -> list[str]:
+        """Return the names of all topics, in order.
+
+        Parameters
+        ----------
+        internal : bool, default False
+            Whether to include Kafka's internal topics.
         """
     def diff(
         self,
@@ -418,7 +369,7 @@ class _Connected:
         what    topic    partition  offset  name  here     there
         record  flights  0          0             EWR-IAH
         """
-    def pipeline(self, name: str, query: str | Callable[..., Any], **options: Unpack[_PipelineOptions]) -> Pipeline:
+    def pipeline(self, name: str, query: str | Callable[..., Any], **options: Unpack[PipelineOptions]) -> Pipeline:
         """Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
 
         Parameters
@@ -442,7 +393,7 @@ class _Connected:
         ----------
         group_id : str
         """
-    def producer(self, config: Settings | None = None, **configs: _Config) -> Producer:
+    def producer(self, config: Settings | None = None, **configs: ConfigValue) -> Producer:
         """Create a producer for the cluster.
 
         Parameters
@@ -460,9 +411,10 @@ class _Connected:
         self,
         *topics: Topics,
         group_id: str | None = None,
+        start: Literal["earliest", "latest"] | None = None,
         stop_at_end: bool = False,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Consumer:
         """Create a consumer of these topics; see `Consumer`.
 
@@ -472,10 +424,12 @@ class _Connected:
             Without topics, call `subscribe` or `assign` before reading.
         group_id : str, optional
             The group that shares the partitions; by default the consumer reads all of them.
+        start : {"earliest", "latest"}, default "latest"
+            Where to begin in a partition without a committed offset. Kafka's name for it is `auto_offset_reset`.
         stop_at_end : bool, default False
             Whether iteration ends when all messages that existed when it began have been returned.
         config, **configs
-            Kafka's consumer keys, as keywords with underscores (`auto_offset_reset="earliest"`), or in the forms
+            Kafka's consumer keys, as keywords with underscores (`enable_auto_commit=False`), or in the forms
             of `connect`.
 
         Raises
@@ -490,10 +444,11 @@ class _Connected:
         *topics: Topics,
         group_id: str,
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
+        start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Queue:
         """Create a queue: a member of a share group, which gets the topics' messages one by one; see `Queue`.
 
@@ -505,13 +460,14 @@ class _Connected:
         acknowledgement : {"explicit", "implicit"}, default "implicit"
             What finishes a job of a loop. With `"explicit"`, only `job.accept()` or the end of `with job:` does, and
             the loop raises `InvalidRequestError` if its last job is undecided. With `"implicit"`, the next turn,
-            `break` and `return` accept the job too, even if its work is not done. `run` is the same with both.
+            `break` and `return` accept the job too, even if its work is not done. `process` is the same with both.
+        start : {"earliest", "latest"}, optional
+            Where the group begins. It becomes a config of the group. By default the group keeps its own, and a
+            group without one begins at the earliest message.
         auto_offset_reset : str, optional
-            Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
-            the last hour. It becomes a config of the group. By default the group keeps its own, and a group
-            without one begins at the earliest message.
+            Kafka's name for `start`. It also takes `"by_duration:PT1H"` for the messages of the last hour.
         idle_timeout : float, str or timedelta, optional
-            Loops and `run` end if no message arrives for this many seconds. By default they wait for ever.
+            Loops and `process` end if no message arrives for this many seconds. By default they wait for ever.
         config, **configs
             Keys that all clients have, as in `connect`.
 
@@ -525,16 +481,17 @@ class _Connected:
         *topics: Topics,
         group_id: str,
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
+        start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> AsyncQueue:
         """Create a queue for asyncio; see `AsyncQueue`.
 
         Parameters
         ----------
-        *topics, group_id, acknowledgement, auto_offset_reset, idle_timeout, config, **configs
+        *topics, group_id, acknowledgement, start, auto_offset_reset, idle_timeout, config, **configs
             As in `queue`.
         """
     def admin(self) -> Admin:
@@ -570,7 +527,7 @@ class _Connected:
         ...     print(urlopen(console.url).status)
         200
         """
-    def async_producer(self, config: Settings | None = None, **configs: _Config) -> AsyncProducer:
+    def async_producer(self, config: Settings | None = None, **configs: ConfigValue) -> AsyncProducer:
         """Create a producer for asyncio; see `AsyncProducer`.
 
         Parameters
@@ -582,18 +539,21 @@ class _Connected:
         self,
         *topics: Topics,
         group_id: str | None = None,
+        start: Literal["earliest", "latest"] | None = None,
         stop_at_end: bool = False,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> AsyncConsumer:
         """Create a consumer of these topics for asyncio; see `AsyncConsumer`.
 
         Parameters
         ----------
-        *topics, group_id, stop_at_end, config, **configs
+        *topics, group_id, start, stop_at_end, config, **configs
             As in `consumer`.
         """
-    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> Diagnosis:
+    def doctor(
+        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
+    ) -> Diagnosis:
         """Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
 
         It tries every address that the brokers advertise, TLS and authentication, compares the clocks, and looks for
@@ -603,8 +563,10 @@ class _Connected:
         ----------
         topic : str or Topic, optional
             Also check this topic: whether it exists, has records, and has an open transaction.
-        group : str, optional
+        group_id : str, optional
             Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
+        group : str, optional
+            Another name for `group_id`.
 
         Returns
         -------
@@ -623,8 +585,10 @@ class _Connected:
         """Create an admin client for asyncio; see `AsyncAdmin`."""
     def __enter__(self) -> Self: ...
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
-    def __aenter__(self) -> _Later[Self]: ...
-    def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
+    def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
+    def __aexit__(
+        self, *_exception: type[BaseException] | BaseException | TracebackType | None
+    ) -> Coroutine[Any, Any, None]: ...
     def _repr_html_(self) -> str: ...
 
 @final
@@ -687,10 +651,10 @@ class Cluster(_Connected):
     --------
     >>> import strandline as sl
     >>> with sl.Cluster() as cluster:
-    ...     topic = cluster.create_topic("flights", partitions=4)
+    ...     topic = cluster.create_topic("flights", num_partitions=4)
     ...     with cluster.producer() as producer:
     ...         delivery = producer.send("flights", key="UA", value="EWR-IAH")
-    ...     for message in cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True):
+    ...     for message in cluster.consumer("flights", start="earliest", stop_at_end=True):
     ...         print(message.key, message.value)
     b'UA' b'EWR-IAH'
     """
@@ -709,7 +673,7 @@ class Cluster(_Connected):
         iceberg: bool = False,
         from_snapshot: PathName | None = None,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     @property
     def bootstrap_servers(self) -> str:
@@ -883,7 +847,7 @@ class Cluster(_Connected):
         --------
         >>> import strandline as sl
         >>> with sl.Cluster() as cluster:
-        ...     topic = cluster.create_topic("flights", partitions=4)
+        ...     topic = cluster.create_topic("flights", num_partitions=4)
         ...     frame = cluster.metrics().to_pandas()
         >>> frame[(frame["name"] == "kafka_topic_partitions") & (frame["topic"] == "flights")]["value"].item()
         4.0
@@ -919,7 +883,7 @@ class Cluster(_Connected):
         --------
         >>> import strandline as sl
         >>> with sl.Cluster(brokers=3) as cluster:
-        ...     topic = cluster.create_topic("flights", partitions=4, replication_factor=3)
+        ...     topic = cluster.create_topic("flights", num_partitions=4, replication_factor=3)
         ...     print(cluster.add_broker().id)
         ...     plan = cluster.remove_broker(0)
         ...     print([broker.id for broker in cluster.brokers], len(plan.moves))
@@ -932,7 +896,7 @@ class Cluster(_Connected):
         *,
         throttle: Size | None = None,
         timeout: Duration | None = 300.0,
-        progress: Callable[[MoveProgress], object] | None = None,
+        progress: bool | Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan:
         """Move all replicas of a broker to the others, stop it, and delete its data.
 
@@ -961,12 +925,15 @@ class Cluster(_Connected):
         RequestTimedOutError
             After `timeout`.
         """
-    def broker(self, id: int) -> Broker:
+    def broker(self, broker: int | None = None, *, id: int | None = None) -> Broker:
         """Return the broker with this node id.
 
         Parameters
         ----------
-        id : int
+        broker : int
+            Its node id.
+        id : int, optional
+            Another name for `broker`.
 
         Raises
         ------
@@ -1636,7 +1603,7 @@ class Client(_Connected):
         path: PathName,
         *,
         topics: Topics | None = None,
-        mask: _Mask | None = None,
+        mask: Mask | None = None,
     ) -> None:
         """Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
 
@@ -1673,7 +1640,7 @@ class Client(_Connected):
         ...         delivery = producer.send("orders", key="4711", value='{"name": "Ann", "total": 20}')
         ...     client.snapshot(folder.name + "/orders", mask=lambda topic, key, value: (key, b"{}"))
         >>> with sl.Cluster(from_snapshot=folder.name + "/orders") as cluster:
-        ...     [(order.key, order.value) for order in cluster.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)]
+        ...     [(order.key, order.value) for order in cluster.consumer("orders", start="earliest", stop_at_end=True)]
         [(b'4711', b'{}')]
         """
     def close(self) -> None:
@@ -1724,7 +1691,7 @@ class _Producers:
         --------
         >>> from strandline import Cluster
         >>> with Cluster() as cluster:
-        ...     _ = cluster.create_topic("flights", partitions=4)
+        ...     _ = cluster.create_topic("flights", num_partitions=4)
         ...     cluster.producer().partitions_for("flights")
         [0, 1, 2, 3]
         """
@@ -1760,16 +1727,16 @@ class Producer(_Producers):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def send(
         self,
         topic: TopicName,
-        value: _Payload | None = None,
-        key: _Payload | None = None,
+        value: Payload | None = None,
+        key: Payload | None = None,
         partition: int | None = None,
-        timestamp: _Moment | None = None,
-        headers: _Headers | None = None,
+        timestamp: Moment | None = None,
+        headers: Headers | None = None,
     ) -> Delivery:
         """Accept a record for sending, and return at once.
 
@@ -1819,10 +1786,10 @@ class Producer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: _Stream | _Array | Sequence[Mapping[str, Any]],
+        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text"] = "binary",
+        key_format: Literal["binary", "text", "utf8"] = "binary",
         keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
@@ -1846,7 +1813,7 @@ class Producer(_Producers):
             Or a list of dicts, which needs pyarrow; a field that a dict lacks is null.
         key : str or list of str, optional
             A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
-            `scan(key="int64")`. A list of columns becomes a JSON object. By default the key is null.
+            `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
             Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
         key_format : {"binary", "text"}, default "binary"
             "text" sends the column `key` as text, such as `b"42"`.
@@ -1895,7 +1862,7 @@ class Producer(_Producers):
         >>> with Cluster() as cluster, cluster.producer() as producer:
         ...     sent = producer.send_table("flights", flights, key="carrier")
         ...     topic = cluster.topic("flights")
-        ...     values = topic.scan(value="utf8").to_pyarrow()["value"].to_pylist()
+        ...     values = topic.scan(value_format="text").to_pyarrow()["value"].to_pylist()
         ...     copied = producer.send_table("copy", topic.scan(), key="key", value="value", timestamp="timestamp")
         >>> sent
         SentTable(rows=2, partitions={0: SentPartition(rows=2, first_offset=0, last_offset=1)}, failed=[])
@@ -1972,16 +1939,16 @@ class AsyncProducer(_Producers):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def send(
         self,
         topic: TopicName,
-        value: _Payload | None = None,
-        key: _Payload | None = None,
+        value: Payload | None = None,
+        key: Payload | None = None,
         partition: int | None = None,
-        timestamp: _Moment | None = None,
-        headers: _Headers | None = None,
+        timestamp: Moment | None = None,
+        headers: Headers | None = None,
     ) -> AsyncDelivery:
         """Accept a record for sending, and return an awaitable of its metadata.
 
@@ -2020,10 +1987,10 @@ class AsyncProducer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: _Stream | _Array | Sequence[Mapping[str, Any]],
+        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text"] = "binary",
+        key_format: Literal["binary", "text", "utf8"] = "binary",
         keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
@@ -2032,7 +1999,7 @@ class AsyncProducer(_Producers):
         headers: str | None = None,
         tombstones: str | None = None,
         allow_nan: bool = False,
-    ) -> _Later[SentTable]:
+    ) -> Coroutine[Any, Any, SentTable]:
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
         The table is read in a thread. If the wait is cancelled, only the rows that were accepted by then are sent.
@@ -2053,9 +2020,9 @@ class AsyncProducer(_Producers):
         >>> asyncio.run(main()).rows
         2
         """
-    def flush(self, timeout: Duration | None = None) -> _Later[None]: ...
-    def close(self, timeout: Duration | None = None) -> _Later[None]: ...
-    def partitions_for(self, topic: TopicName) -> _Later[list[int]]: ...
+    def flush(self, timeout: Duration | None = None) -> Coroutine[Any, Any, None]: ...
+    def close(self, timeout: Duration | None = None) -> Coroutine[Any, Any, None]: ...
+    def partitions_for(self, topic: TopicName) -> Coroutine[Any, Any, list[int]]: ...
     def transaction(self) -> AsyncTransaction:
         """Return a transaction, for a `async with` block: committed at its end, aborted if it raises an exception.
 
@@ -2078,8 +2045,10 @@ class AsyncProducer(_Producers):
             On leaving it: if another producer has the same `transactional_id`. On clusters before Kafka 4.0 also after
             the time-out.
         """
-    def __aenter__(self) -> _Later[Self]: ...
-    def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
+    def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
+    def __aexit__(
+        self, *_exception: type[BaseException] | BaseException | TracebackType | None
+    ) -> Coroutine[Any, Any, None]: ...
 
 class _Transactions:
     """The texts that `Transaction` and `AsyncTransaction` share."""
@@ -2112,7 +2081,7 @@ class _Transactions:
         >>> with Cluster() as cluster, cluster.producer(transactional_id="copy") as producer:
         ...     with cluster.producer() as orders:
         ...         _ = orders.send("orders", "order 1")
-        ...     options = {"auto_offset_reset": "earliest", "enable_auto_commit": False}
+        ...     options = {"start": "earliest", "enable_auto_commit": False}
         ...     with cluster.consumer("orders", group_id="copy", **options) as consumer:
         ...         messages = consumer.poll(timeout=30)
         ...         with producer.transaction() as tx:
@@ -2143,12 +2112,12 @@ class Transaction(_Transactions):
     ...     with producer.transaction() as tx:
     ...         _ = producer.send("invoices", "invoice 2")
     ...         tx.abort()
-    ...     options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
+    ...     options = {"start": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
     ...     [message.value for message in cluster.consumer("invoices", **options)]
     [b'invoice 1']
     """
     def send_offsets(
-        self, consumer: Consumer | AsyncConsumer | Stream, offsets: _Offsets | Message | None = None
+        self, consumer: Consumer | AsyncConsumer | Stream, offsets: Offsets | Message | None = None
     ) -> None: ...
     def abort(self) -> None: ...
     def __enter__(self) -> Self: ...
@@ -2172,11 +2141,13 @@ class AsyncTransaction(_Transactions):
     (0, 1)
     """
     def send_offsets(
-        self, consumer: Consumer | AsyncConsumer | Stream, offsets: _Offsets | Message | None = None
-    ) -> _Later[None]: ...
-    def abort(self) -> _Later[None]: ...
-    def __aenter__(self) -> _Later[Self]: ...
-    def __aexit__(self, *exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
+        self, consumer: Consumer | AsyncConsumer | Stream, offsets: Offsets | Message | None = None
+    ) -> Coroutine[Any, Any, None]: ...
+    def abort(self) -> Coroutine[Any, Any, None]: ...
+    def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
+    def __aexit__(
+        self, *exception: type[BaseException] | BaseException | TracebackType | None
+    ) -> Coroutine[Any, Any, None]: ...
 
 @final
 class Delivery:
@@ -2367,7 +2338,7 @@ class Message:
     >>> from strandline import Cluster
     >>> with Cluster() as cluster:
     ...     cluster.producer().send("flights", key=b"UA", value=b"EWR-IAH").result().offset
-    ...     [message] = cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True)
+    ...     [message] = cluster.consumer("flights", start="earliest", stop_at_end=True)
     ...     message.key, message.value, message.partition, message.offset
     0
     (b'UA', b'EWR-IAH', 0, 0)
@@ -2378,9 +2349,9 @@ class Message:
         partition: int,
         offset: int,
         timestamp: int = -1,
-        key: _Bytes | None = None,
-        value: _Bytes | None = None,
-        headers: _Headers | None = None,
+        key: Bytes | None = None,
+        value: Bytes | None = None,
+        headers: Headers | None = None,
         leader_epoch: int | None = None,
     ) -> Self: ...
     @property
@@ -2454,7 +2425,7 @@ class Message:
         >>> from strandline import Cluster
         >>> with Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         ...     _ = producer.send_table("flights", pl.DataFrame({"carrier": ["UA"], "delay": [11]}), value_format="avro")
-        ...     [message] = cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True)
+        ...     [message] = cluster.consumer("flights", start="earliest", stop_at_end=True)
         ...     print(message.decode())
         {'carrier': 'UA', 'delay': 11}
         """
@@ -2540,7 +2511,7 @@ class _Consumers:
         partitions : list of TopicPartition, optional
             By default all assigned partitions.
         """
-    def seek_to_timestamp(self, timestamp: _Moment, partitions: Partitions | None = None) -> None:
+    def seek_to_timestamp(self, timestamp: Moment, partitions: Partitions | None = None) -> None:
         """Continue from the first record at or after a time; from the end if there is none.
 
         Parameters
@@ -2602,6 +2573,8 @@ class _Consumers:
             If the consumer has no group.
         """
     def committed(self, *args: Any, **kwargs: Any) -> Any:
+        """Another name for `committed_offsets`."""
+    def committed_offsets(self, *args: Any, **kwargs: Any) -> Any:
         """Return the group's committed offsets.
 
         Parameters
@@ -2615,6 +2588,8 @@ class _Consumers:
             Partitions without a committed offset are left out.
         """
     def beginning_offsets(self, *args: Any, **kwargs: Any) -> Any:
+        """Another name for `earliest_offsets`."""
+    def earliest_offsets(self, *args: Any, **kwargs: Any) -> Any:
         """Return the offset of the first available record, by partition.
 
         Parameters
@@ -2622,6 +2597,8 @@ class _Consumers:
         partitions : list of TopicPartition
         """
     def end_offsets(self, *args: Any, **kwargs: Any) -> Any:
+        """Another name for `latest_offsets`."""
+    def latest_offsets(self, *args: Any, **kwargs: Any) -> Any:
         """Return the offset after the last record, by partition.
 
         Parameters
@@ -2721,7 +2698,7 @@ class Consumer(_Consumers):
     "flights")`. With a `group_id` the consumer shares the topics' partitions with the group, and commits the offsets of
     finished messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
     partitions of the topics. It starts at the end of the log unless there is a committed offset or
-    `auto_offset_reset="earliest"`.
+    `start="earliest"`.
 
     Iteration waits for messages without limit, unless `stop_at_end` is set. Only one thread may use a consumer at a
     time, except that any thread or signal handler may call `close()`. Methods that seek, pause or return a position raise
@@ -2731,7 +2708,7 @@ class Consumer(_Consumers):
     ----------
     bootstrap_servers : str or list of str
         Addresses of brokers, as in `connect`.
-    *topics, group_id, stop_at_end, config, **configs
+    *topics, group_id, start, stop_at_end, config, **configs
         As in `Cluster.consumer`.
 
     Examples
@@ -2741,7 +2718,7 @@ class Consumer(_Consumers):
     ...     for number in range(3):
     ...         _ = producer.send("numbers", str(number))
     ...     producer.flush()
-    ...     with cluster.consumer("numbers", group_id="sum", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+    ...     with cluster.consumer("numbers", group_id="sum", start="earliest", stop_at_end=True) as consumer:
     ...         print(sum(int(message.value) for message in consumer))
     3
     """
@@ -2750,18 +2727,19 @@ class Consumer(_Consumers):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *topics: Topics,
         group_id: str | None = None,
+        start: Literal["earliest", "latest"] | None = None,
         stop_at_end: bool = False,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def subscribe(
         self,
         topics: Topics | None = None,
         *,
         pattern: str | Pattern[str] | None = None,
-        on_assign: _Callback | None = None,
-        on_revoke: _Callback | None = None,
-        on_lost: _Callback | None = None,
+        on_assign: RebalanceCallback | None = None,
+        on_revoke: RebalanceCallback | None = None,
+        on_lost: RebalanceCallback | None = None,
     ) -> None: ...
     def unsubscribe(self) -> None: ...
     def poll(self, max_records: int | None = None, timeout: Duration | None = 1.0) -> list[Message]:
@@ -2841,7 +2819,7 @@ class Consumer(_Consumers):
         ...     with cluster.producer() as producer:
         ...         for number in range(6):
         ...             _ = producer.send("numbers", str(number), key=str(number % 2))
-        ...     options = {"group_id": "sum", "auto_offset_reset": "earliest", "stop_at_end": True}
+        ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
         ...     with cluster.consumer("numbers", **options) as consumer:
         ...         consumer.process(lambda message: seen.append(int(message.value)), workers=4)
         Worked(done=6, failed=0)
@@ -2854,11 +2832,14 @@ class Consumer(_Consumers):
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
     def position(self, partition: Partition) -> int: ...
-    def commit(self, offsets: _Offsets | Message | None = None) -> None: ...
+    def commit(self, offsets: Offsets | Message | None = None) -> None: ...
     def committed(self, partitions: Partitions | None = None) -> dict[TopicPartition, CommittedOffset]: ...
+    def committed_offsets(self, partitions: Partitions | None = None) -> dict[TopicPartition, CommittedOffset]: ...
     def beginning_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
+    def earliest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def end_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
-    def offsets_for_times(self, timestamps: _Times) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
+    def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
+    def offsets_for_times(self, timestamps: Moments) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
     def close(self, timeout: Duration = 30.0) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
@@ -2876,7 +2857,7 @@ class AsyncConsumer(_Consumers):
 
     Parameters
     ----------
-    bootstrap_servers, *topics, group_id, stop_at_end, config, **configs
+    bootstrap_servers, *topics, group_id, start, stop_at_end, config, **configs
         As in `Consumer`.
 
     Examples
@@ -2886,7 +2867,7 @@ class AsyncConsumer(_Consumers):
     >>> async def main():
     ...     async with Cluster() as cluster, cluster.async_producer() as producer:
     ...         await asyncio.gather(*[producer.send("numbers", str(number)) for number in range(3)])
-    ...         consumer = cluster.async_consumer("numbers", group_id="sum", auto_offset_reset="earliest", stop_at_end=True)
+    ...         consumer = cluster.async_consumer("numbers", group_id="sum", start="earliest", stop_at_end=True)
     ...         async with consumer:
     ...             return sum([int(message.value) async for message in consumer])
     >>> asyncio.run(main())
@@ -2897,21 +2878,24 @@ class AsyncConsumer(_Consumers):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *topics: Topics,
         group_id: str | None = None,
+        start: Literal["earliest", "latest"] | None = None,
         stop_at_end: bool = False,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def subscribe(
         self,
         topics: Topics | None = None,
         *,
         pattern: str | Pattern[str] | None = None,
-        on_assign: _AsyncCallback | None = None,
-        on_revoke: _AsyncCallback | None = None,
-        on_lost: _AsyncCallback | None = None,
+        on_assign: AsyncRebalanceCallback | None = None,
+        on_revoke: AsyncRebalanceCallback | None = None,
+        on_lost: AsyncRebalanceCallback | None = None,
     ) -> None: ...
-    def unsubscribe(self) -> _Later[None]: ...
-    def poll(self, max_records: int | None = None, timeout: Duration | None = 1.0) -> _Later[list[Message]]:
+    def unsubscribe(self) -> Coroutine[Any, Any, None]: ...
+    def poll(
+        self, max_records: int | None = None, timeout: Duration | None = 1.0
+    ) -> Coroutine[Any, Any, list[Message]]:
         """Return the available messages, or wait if there are none.
 
         Parameters
@@ -2920,7 +2904,7 @@ class AsyncConsumer(_Consumers):
             As in `Consumer.poll`, with the same result and errors.
         """
     def __aiter__(self) -> AsyncIterator[Message]: ...
-    def __anext__(self) -> _Later[Message]: ...
+    def __anext__(self) -> Coroutine[Any, Any, Message]: ...
     def process(
         self,
         handler: Callable[[Message], Awaitable[object]],
@@ -2931,7 +2915,7 @@ class AsyncConsumer(_Consumers):
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         progress: Progress = False,
-    ) -> _Later[Worked]:
+    ) -> Coroutine[Any, Any, Worked]:
         """Await `handler` with the messages, several at once, until the end.
 
         If the task that runs this is cancelled, the handlers are cancelled too, and their messages are not committed.
@@ -2945,20 +2929,31 @@ class AsyncConsumer(_Consumers):
         order, retries, backoff, dead_letter, progress
             As in `Consumer.process`, with the same result and errors.
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float) -> _Later[bool]: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
     def _begin_processing(self, processor: object) -> str | None: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
-    def position(self, partition: Partition) -> _Later[int]: ...
-    def commit(self, offsets: _Offsets | Message | None = None) -> _Later[None]: ...
-    def committed(self, partitions: Partitions | None = None) -> _Later[dict[TopicPartition, CommittedOffset]]: ...
-    def beginning_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
-    def end_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
-    def offsets_for_times(self, timestamps: _Times) -> _Later[dict[TopicPartition, OffsetAndTimestamp | None]]: ...
-    def close(self, timeout: Duration = 30.0) -> _Later[None]: ...
-    def __aenter__(self) -> _Later[Self]: ...
-    def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
+    def position(self, partition: Partition) -> Coroutine[Any, Any, int]: ...
+    def commit(self, offsets: Offsets | Message | None = None) -> Coroutine[Any, Any, None]: ...
+    def committed(
+        self, partitions: Partitions | None = None
+    ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
+    def committed_offsets(
+        self, partitions: Partitions | None = None
+    ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
+    def beginning_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def earliest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def end_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def latest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def offsets_for_times(
+        self, timestamps: Moments
+    ) -> Coroutine[Any, Any, dict[TopicPartition, OffsetAndTimestamp | None]]: ...
+    def close(self, timeout: Duration = 30.0) -> Coroutine[Any, Any, None]: ...
+    def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
+    def __aexit__(
+        self, *_exception: type[BaseException] | BaseException | TracebackType | None
+    ) -> Coroutine[Any, Any, None]: ...
 
 @final
 class Topic:
@@ -2969,7 +2964,7 @@ class Topic:
 
     >>> from strandline import Cluster
     >>> with Cluster() as cluster:
-    ...     cluster.create_topic("flights", partitions=4)
+    ...     cluster.create_topic("flights", num_partitions=4)
     Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
     """
     @property
@@ -2977,6 +2972,9 @@ class Topic:
         """Its name."""
     @property
     def partitions(self) -> int:
+        """Another name for `num_partitions`."""
+    @property
+    def num_partitions(self) -> int:
         """The number of partitions."""
     @property
     def replication_factor(self) -> int:
@@ -3067,25 +3065,52 @@ class Topic:
         **options
             As in `scan`.
         """
+    def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None, **options: Any) -> duckdb.DuckDBPyRelation:
+        """Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
+
+        Parameters
+        ----------
+        connection : duckdb.DuckDBPyConnection, optional
+            By default DuckDB's default connection.
+        **options
+            As in `scan`.
+        """
+    def write_parquet(self, path: PathName, **options: Any) -> int:
+        """Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
+
+        Parameters
+        ----------
+        path : path-like
+        **options
+            As in `scan`.
+
+        Returns
+        -------
+        int
+            The number of rows.
+        """
     def scan(
         self,
-        start: _Position = "earliest",
-        end: _Position = "latest",
+        start: Position = "earliest",
+        end: Position = "latest",
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key: _Decoding | Literal["schema"] = "binary",
-        value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
-        schema: _Schema | None = None,
+        key_format: Format | Literal["schema"] = "binary",
+        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
         limit: int | None = None,
-        isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
+        key: Format | Literal["schema"] | None = None,
+        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -3109,11 +3134,11 @@ class Topic:
             default all. If a field is not among the inferred ones, all records are searched for it.
         headers : bool, default True
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
-        key : str, default "binary"
-            The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
-            "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
-        value : str, default "binary"
-            Like `key`, or "json": each field of the JSON objects becomes a column. The column has the field's
+        key_format : str, default "binary"
+            The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
+            "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+        value_format : str, default "binary"
+            Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
             Each value is read as it was sent: integers keep all digits, and a field with values of different
             kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
@@ -3134,7 +3159,7 @@ class Topic:
             The largest number of rows in one record batch.
         limit : int, optional
             The largest number of rows in total.
-        isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
+        isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             "read_uncommitted" includes the records of open and aborted transactions.
         read_to_end : bool, default False
             Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
@@ -3146,6 +3171,8 @@ class Topic:
         strict : bool, default False
             Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             the nearest end of the log.
+        key, value, isolation : str, optional
+            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -3161,19 +3188,19 @@ class Topic:
         ...     with cluster.producer() as producer:
         ...         for carrier in ("UA", "AA", "UA"):
         ...             _ = producer.send("flights", key=carrier)
-        ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key="utf8")
+        ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key_format="text")
         ...     scan.to_polars().rows()
         [(1, 'AA'), (2, 'UA')]
         """
     def stream(
         self,
-        start: _Position = "latest",
+        start: Position = "latest",
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
-        key: _Decoding | Literal["schema"] = "binary",
-        value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
-        schema: _Schema | None = None,
+        key_format: Format | Literal["schema"] = "binary",
+        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3181,12 +3208,15 @@ class Topic:
         group_id: str | None = None,
         commit: bool = True,
         headers: bool = True,
-        isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
         tombstones: str | None = None,
         strict: bool = False,
-        on_assign: _Callback | None = None,
-        on_revoke: _Callback | None = None,
-        on_lost: _Callback | None = None,
+        on_assign: RebalanceCallback | None = None,
+        on_revoke: RebalanceCallback | None = None,
+        on_lost: RebalanceCallback | None = None,
+        key: Format | Literal["schema"] | None = None,
+        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Stream:
         """Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
 
@@ -3199,7 +3229,7 @@ class Topic:
         start : like `start` in `scan`, default "latest"
             Fixed by this call: "latest" means records that are appended after it. A time means the first record at
             or after it, and all that follow.
-        partitions, columns, headers, key, value, schema, binary, errors, isolation, tombstones, strict
+        partitions, columns, headers, key_format, value_format, schema, binary, errors, isolation_level, tombstones, strict
             As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
             in an empty topic, from the first batch.
         batch_rows : int, default 65536
@@ -3216,6 +3246,8 @@ class Topic:
             Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
             them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
             by default, they belong to another member already.
+        key, value, isolation : str, optional
+            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -3232,7 +3264,7 @@ class Topic:
         >>> from strandline import Cluster
         >>> with Cluster() as cluster, cluster.producer() as producer:
         ...     topic = cluster.create_topic("flights")
-        ...     with topic.stream(key="utf8", columns=["offset", "key"], max_wait=0) as stream:
+        ...     with topic.stream(key_format="text", columns=["offset", "key"], max_wait=0) as stream:
         ...         for carrier in ("UA", "AA"):
         ...             _ = producer.send("flights", key=carrier).result()
         ...             print(next(stream).to_pylist())
@@ -3360,25 +3392,52 @@ class DataDirTopic:
         **options
             As in `scan`.
         """
+    def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None, **options: Any) -> duckdb.DuckDBPyRelation:
+        """Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
+
+        Parameters
+        ----------
+        connection : duckdb.DuckDBPyConnection, optional
+            By default DuckDB's default connection.
+        **options
+            As in `scan`.
+        """
+    def write_parquet(self, path: PathName, **options: Any) -> int:
+        """Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
+
+        Parameters
+        ----------
+        path : path-like
+        **options
+            As in `scan`.
+
+        Returns
+        -------
+        int
+            The number of rows.
+        """
     def scan(
         self,
-        start: _Position = "earliest",
-        end: _Position = "latest",
+        start: Position = "earliest",
+        end: Position = "latest",
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key: _Decoding | Literal["schema"] = "binary",
-        value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
-        schema: _Schema | None = None,
+        key_format: Format | Literal["schema"] = "binary",
+        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
         limit: int | None = None,
-        isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
+        key: Format | Literal["schema"] | None = None,
+        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -3402,11 +3461,11 @@ class DataDirTopic:
             default all. If a field is not among the inferred ones, all records are searched for it.
         headers : bool, default True
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
-        key : str, default "binary"
-            The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
-            "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
-        value : str, default "binary"
-            Like `key`, or "json": each field of the JSON objects becomes a column. The column has the field's
+        key_format : str, default "binary"
+            The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
+            "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+        value_format : str, default "binary"
+            Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
             Each value is read as it was sent: integers keep all digits, and a field with values of different
             kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
@@ -3427,7 +3486,7 @@ class DataDirTopic:
             The largest number of rows in one record batch.
         limit : int, optional
             The largest number of rows in total.
-        isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
+        isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             "read_uncommitted" includes the records of open and aborted transactions.
         read_to_end : bool, default False
             Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
@@ -3439,6 +3498,8 @@ class DataDirTopic:
         strict : bool, default False
             Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             the nearest end of the log.
+        key, value, isolation : str, optional
+            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -3454,7 +3515,7 @@ class DataDirTopic:
         ...     with cluster.producer() as producer:
         ...         for carrier in ("UA", "AA", "UA"):
         ...             _ = producer.send("flights", key=carrier)
-        ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key="utf8")
+        ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key_format="text")
         ...     scan.to_polars().rows()
         [(1, 'AA'), (2, 'UA')]
         """
@@ -3467,7 +3528,7 @@ class _Admins:
 
         Parameters
         ----------
-        name, partitions, replication_factor, config, exist_ok, **configs
+        name, num_partitions, replication_factor, config, exist_ok, partitions, **configs
             As in `Cluster.create_topic`.
         """
     def create_topics(self, *args: Any, **kwargs: Any) -> Any:
@@ -3520,8 +3581,10 @@ class _Admins:
         Parameters
         ----------
         topic : str or Topic
-        total : int
+        num_partitions : int
             The new number of partitions.
+        total : int, optional
+            Another name for `num_partitions`.
 
         Raises
         ------
@@ -3533,10 +3596,12 @@ class _Admins:
 
         Parameters
         ----------
-        topic, group, broker, all_brokers : str, str, int or bool
+        topic, group_id, broker, all_brokers : str, str, int or bool
             One of them: a topic's name, a group's id, a broker's node id, or `True` for the defaults of all brokers.
         documentation : bool, default False
             Whether to include the broker's description of each config.
+        group : str, optional
+            Another name for `group_id`.
 
         Returns
         -------
@@ -3548,7 +3613,7 @@ class _Admins:
 
         Parameters
         ----------
-        topic, group, broker, all_brokers
+        topic, group_id, broker, all_brokers
             One of them, as in `describe_configs`.
         set : dict, optional
             The new values, by Kafka's names.
@@ -3556,8 +3621,12 @@ class _Admins:
             The configs to reset to their defaults.
         append, subtract : dict, optional
             Values to add to, or to remove from, configs that are lists.
-        validate_only : bool, default False
+        dry_run : bool, default False
             Whether the broker only checks the change.
+        validate_only : bool, optional
+            Another name for `dry_run`.
+        group : str, optional
+            Another name for `group_id`.
 
         Raises
         ------
@@ -3782,8 +3851,10 @@ class _Admins:
             `controller_mutation_rate`; for an address `connection_creation_rate`.
         delete : list of str, optional
             The limits to remove.
-        validate_only : bool, default False
+        dry_run : bool, default False
             Whether the broker only checks the change.
+        validate_only : bool, optional
+            Another name for `dry_run`.
 
         Raises
         ------
@@ -3907,11 +3978,13 @@ class _Admins:
             As in `create_delegation_token`.
         """
     def list_offsets(self, *args: Any, **kwargs: Any) -> Any:
-        """List the offsets that a group has committed.
+        """Another name for `committed_offsets`."""
+    def committed_offsets(self, *args: Any, **kwargs: Any) -> Any:
+        """Return the offsets that a group has committed.
 
         Parameters
         ----------
-        group : str
+        group_id : str
         partitions : list of TopicPartition, optional
             By default all.
 
@@ -3924,8 +3997,10 @@ class _Admins:
 
         Parameters
         ----------
-        group : str
+        group_id : str
         offsets : dict of TopicPartition to int or CommittedOffset
+        group : str, optional
+            Another name for `group_id`.
 
         Raises
         ------
@@ -3937,8 +4012,10 @@ class _Admins:
 
         Parameters
         ----------
-        group : str
+        group_id : str
         partitions : list of TopicPartition
+        group : str, optional
+            Another name for `group_id`.
 
         Raises
         ------
@@ -3973,8 +4050,9 @@ class _Admins:
             The limit for moves at each broker, in bytes per second. It is removed at the end.
         timeout : float, str or timedelta, optional
             In seconds; by default there is no limit.
-        progress : callable, optional
-            Gets a `MoveProgress` whenever that changes, on another thread. An exception interrupts the call.
+        progress : bool or callable, optional
+            `True` shows tqdm's bar. A function gets a `MoveProgress` whenever that changes, on another thread; an
+            exception in it interrupts the call.
 
         Returns
         -------
@@ -3989,7 +4067,7 @@ class _Admins:
         --------
         >>> import strandline as sl
         >>> with sl.Cluster(brokers=2) as cluster:
-        ...     topic = cluster.create_topic("flights", partitions=6)
+        ...     topic = cluster.create_topic("flights", num_partitions=6)
         ...     broker = cluster.add_broker()
         ...     plan = cluster.admin().balance()
         >>> len(plan.moves), plan.after[2].replicas
@@ -4070,7 +4148,10 @@ class _Admins:
 
         Parameters
         ----------
-        node : int
+        broker : int
+            Its node id.
+        node : int, optional
+            Another name for `broker`.
 
         Raises
         ------
@@ -4084,7 +4165,9 @@ class _Admins:
 
         Parameters
         ----------
-        group : str
+        group_id : str
+        group : str, optional
+            Another name for `group_id`.
 
         Returns
         -------
@@ -4096,17 +4179,19 @@ class _Admins:
             If there is no such share group.
         """
     def redrive(self, *args: Any, **kwargs: Any) -> Any:
-        """Send the dead letters of a group back to the partitions that they came from.
+        """Send the dead-letter records of a group back to the partitions that they came from.
 
-        Each letter is sent once: the consumer group `GROUP.redrive` stores how far this has come. The letters stay in
+        Each record is sent once: the consumer group `GROUP.redrive` stores how far this has come. The records stay in
         their topic. All groups that read the original topic get the records again.
 
         Parameters
         ----------
-        group : str
+        group_id : str
             The group that gave the records up.
         dead_letter : str
-            The topic with the letters.
+            The dead-letter topic.
+        group : str, optional
+            Another name for `group_id`.
 
         Returns
         -------
@@ -4173,7 +4258,7 @@ class _Admins:
 
         Parameters
         ----------
-        topic, group : str, optional
+        topic, group_id, group : str, optional
             As in `Client.doctor`.
 
         Returns
@@ -4199,7 +4284,7 @@ class Admin(_Admins):
     >>> from strandline import Cluster
     >>> with Cluster() as cluster:
     ...     admin = cluster.admin()
-    ...     _ = admin.create_topic("flights", partitions=4, retention_ms=60_000)
+    ...     _ = admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
     ...     admin.describe_configs(topic="flights")["retention.ms"].value
     '60000'
     """
@@ -4208,17 +4293,18 @@ class Admin(_Admins):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def create_topic(
         self,
         name: TopicName,
-        partitions: int = 1,
+        num_partitions: int | None = None,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        **configs: _Config,
+        partitions: int | None = None,
+        **configs: ConfigValue,
     ) -> Topic: ...
     def create_topics(
         self,
@@ -4227,17 +4313,20 @@ class Admin(_Admins):
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> list[Topic]: ...
     def delete_topic(self, name: TopicName) -> None: ...
     def delete_topics(self, names: Topics) -> None: ...
     def list_topics(self, internal: bool = False) -> list[str]: ...
     def describe_topics(self, names: Topics | None = None) -> list[TopicDescription]: ...
-    def create_partitions(self, topic: TopicName, total: int) -> None: ...
+    def create_partitions(
+        self, topic: TopicName, num_partitions: int | None = None, *, total: int | None = None
+    ) -> None: ...
     def describe_configs(
         self,
         *,
         topic: TopicName | None = None,
+        group_id: str | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
@@ -4247,13 +4336,15 @@ class Admin(_Admins):
         self,
         *,
         topic: TopicName | None = None,
+        group_id: str | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         set: Configs | None = None,
         delete: Names | None = None,
         append: Configs | None = None,
         subtract: Configs | None = None,
-        validate_only: bool = False,
+        dry_run: bool | None = None,
+        validate_only: bool | None = None,
         group: str | None = None,
     ) -> None: ...
     def list_groups(self) -> list[GroupListing]: ...
@@ -4306,7 +4397,8 @@ class Admin(_Admins):
         ip: str | None = None,
         set: Configs | None = None,
         delete: Names | None = None,
-        validate_only: bool = False,
+        dry_run: bool | None = None,
+        validate_only: bool | None = None,
     ) -> None: ...
     def create_delegation_token(
         self,
@@ -4319,16 +4411,27 @@ class Admin(_Admins):
     def expire_delegation_token(self, token: DelegationToken | str, after: Duration | None = None) -> _datetime: ...
     def describe_delegation_tokens(self, owners: Names | None = None) -> list[DelegationToken]: ...
     def list_offsets(
-        self, group: str, partitions: Partitions | None = None
+        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
     ) -> dict[TopicPartition, CommittedOffset]: ...
-    def alter_offsets(self, group: str, offsets: _Offsets) -> None: ...
-    def delete_offsets(self, group: str, partitions: Partitions) -> None: ...
+    def committed_offsets(
+        self, group_id: str, partitions: Partitions | None = None
+    ) -> dict[TopicPartition, CommittedOffset]: ...
+    def alter_offsets(
+        self, group_id: str | None = None, offsets: Offsets | None = None, *, group: str | None = None
+    ) -> None: ...
+    def delete_offsets(
+        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
+    ) -> None: ...
     def earliest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
-    def count_jobs(self, group: str) -> dict[TopicPartition, JobCounts]: ...
-    def redrive(self, group: str, dead_letter: TopicName) -> Redriven: ...
-    def count_records(self, ranges: _Ranges) -> dict[TopicPartition, int]: ...
-    def offsets_for_times(self, timestamps: _Times) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
+    def count_jobs(
+        self, group_id: str | None = None, *, group: str | None = None
+    ) -> dict[TopicPartition, JobCounts]: ...
+    def redrive(
+        self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
+    ) -> Redriven: ...
+    def count_records(self, ranges: OffsetRanges) -> dict[TopicPartition, int]: ...
+    def offsets_for_times(self, timestamps: Moments) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
     def delete_records(
         self, before: dict[TopicPartition, int] | dict[tuple[str, int], int]
     ) -> dict[TopicPartition, int]: ...
@@ -4338,7 +4441,7 @@ class Admin(_Admins):
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
+        progress: bool | Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def drain(
         self,
@@ -4348,7 +4451,7 @@ class Admin(_Admins):
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
+        progress: bool | Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def reassign(
         self,
@@ -4357,16 +4460,18 @@ class Admin(_Admins):
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
+        progress: bool | Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def alter_partition_reassignments(
         self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
     ) -> None: ...
     def list_partition_reassignments(self) -> dict[TopicPartition, Reassignment]: ...
-    def unregister(self, node: int) -> None: ...
+    def unregister(self, broker: int | None = None, *, node: int | None = None) -> None: ...
     def describe_cluster(self) -> ClusterDescription: ...
     def describe_log_dirs(self, brokers: Numbers | None = None) -> list[LogDir]: ...
-    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> Diagnosis: ...
+    def doctor(
+        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
+    ) -> Diagnosis: ...
 
 @final
 class AsyncAdmin(_Admins):
@@ -4387,7 +4492,7 @@ class AsyncAdmin(_Admins):
     >>> from strandline import Cluster
     >>> async def main():
     ...     async with Cluster() as cluster, cluster.async_admin() as admin:
-    ...         _ = await admin.create_topic("flights", partitions=4, retention_ms=60_000)
+    ...         _ = await admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
     ...         configs = await admin.describe_configs(topic="flights")
     ...         return configs["retention.ms"].value
     >>> asyncio.run(main())
@@ -4398,18 +4503,19 @@ class AsyncAdmin(_Admins):
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
         config: Settings | None = None,
-        **configs: _Config,
+        **configs: ConfigValue,
     ) -> Self: ...
     def create_topic(
         self,
         name: TopicName,
-        partitions: int = 1,
+        num_partitions: int | None = None,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        **configs: _Config,
-    ) -> _Later[Topic]: ...
+        partitions: int | None = None,
+        **configs: ConfigValue,
+    ) -> Coroutine[Any, Any, Topic]: ...
     def create_topics(
         self,
         topics: dict[str, int] | Topics,
@@ -4417,42 +4523,47 @@ class AsyncAdmin(_Admins):
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        **configs: _Config,
-    ) -> _Later[list[Topic]]: ...
-    def delete_topic(self, name: TopicName) -> _Later[None]: ...
-    def delete_topics(self, names: Topics) -> _Later[None]: ...
-    def list_topics(self, internal: bool = False) -> _Later[list[str]]: ...
-    def describe_topics(self, names: Topics | None = None) -> _Later[list[TopicDescription]]: ...
-    def create_partitions(self, topic: TopicName, total: int) -> _Later[None]: ...
+        **configs: ConfigValue,
+    ) -> Coroutine[Any, Any, list[Topic]]: ...
+    def delete_topic(self, name: TopicName) -> Coroutine[Any, Any, None]: ...
+    def delete_topics(self, names: Topics) -> Coroutine[Any, Any, None]: ...
+    def list_topics(self, internal: bool = False) -> Coroutine[Any, Any, list[str]]: ...
+    def describe_topics(self, names: Topics | None = None) -> Coroutine[Any, Any, list[TopicDescription]]: ...
+    def create_partitions(
+        self, topic: TopicName, num_partitions: int | None = None, *, total: int | None = None
+    ) -> Coroutine[Any, Any, None]: ...
     def describe_configs(
         self,
         *,
         topic: TopicName | None = None,
+        group_id: str | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
         group: str | None = None,
-    ) -> _Later[dict[str, ConfigEntry]]: ...
+    ) -> Coroutine[Any, Any, dict[str, ConfigEntry]]: ...
     def alter_configs(
         self,
         *,
         topic: TopicName | None = None,
+        group_id: str | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         set: Configs | None = None,
         delete: Names | None = None,
         append: Configs | None = None,
         subtract: Configs | None = None,
-        validate_only: bool = False,
+        dry_run: bool | None = None,
+        validate_only: bool | None = None,
         group: str | None = None,
-    ) -> _Later[None]: ...
-    def list_groups(self) -> _Later[list[GroupListing]]: ...
-    def describe_groups(self, groups: Names) -> _Later[list[GroupDescription]]: ...
-    def list_transactions(self, states: Names | None = None) -> _Later[list[TransactionListing]]: ...
-    def describe_transactions(self, ids: Names) -> _Later[list[TransactionDescription]]: ...
-    def abort_transaction(self, id: str) -> _Later[bool]: ...
-    def delete_groups(self, groups: Names) -> _Later[None]: ...
-    def create_acls(self, acls: Sequence[Acl]) -> _Later[None]: ...
+    ) -> Coroutine[Any, Any, None]: ...
+    def list_groups(self) -> Coroutine[Any, Any, list[GroupListing]]: ...
+    def describe_groups(self, groups: Names) -> Coroutine[Any, Any, list[GroupDescription]]: ...
+    def list_transactions(self, states: Names | None = None) -> Coroutine[Any, Any, list[TransactionListing]]: ...
+    def describe_transactions(self, ids: Names) -> Coroutine[Any, Any, list[TransactionDescription]]: ...
+    def abort_transaction(self, id: str) -> Coroutine[Any, Any, bool]: ...
+    def delete_groups(self, groups: Names) -> Coroutine[Any, Any, None]: ...
+    def create_acls(self, acls: Sequence[Acl]) -> Coroutine[Any, Any, None]: ...
     def describe_acls(
         self,
         *,
@@ -4463,7 +4574,7 @@ class AsyncAdmin(_Admins):
         pattern_type: str | None = None,
         host: str | None = None,
         permission: str | None = None,
-    ) -> _Later[list[Acl]]: ...
+    ) -> Coroutine[Any, Any, list[Acl]]: ...
     def delete_acls(
         self,
         *,
@@ -4474,8 +4585,8 @@ class AsyncAdmin(_Admins):
         pattern_type: str | None = None,
         host: str | None = None,
         permission: str | None = None,
-    ) -> _Later[list[Acl]]: ...
-    def describe_users(self, names: Names | None = None) -> _Later[list[User]]: ...
+    ) -> Coroutine[Any, Any, list[Acl]]: ...
+    def describe_users(self, names: Names | None = None) -> Coroutine[Any, Any, list[User]]: ...
     def set_password(
         self,
         user: str,
@@ -4483,11 +4594,11 @@ class AsyncAdmin(_Admins):
         *,
         mechanisms: Names | None = None,
         iterations: int | None = None,
-    ) -> _Later[None]: ...
-    def delete_users(self, names: Names) -> _Later[None]: ...
+    ) -> Coroutine[Any, Any, None]: ...
+    def delete_users(self, names: Names) -> Coroutine[Any, Any, None]: ...
     def describe_quotas(
         self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None
-    ) -> _Later[list[Quota]]: ...
+    ) -> Coroutine[Any, Any, list[Quota]]: ...
     def alter_quotas(
         self,
         *,
@@ -4496,44 +4607,58 @@ class AsyncAdmin(_Admins):
         ip: str | None = None,
         set: Configs | None = None,
         delete: Names | None = None,
-        validate_only: bool = False,
-    ) -> _Later[None]: ...
+        dry_run: bool | None = None,
+        validate_only: bool | None = None,
+    ) -> Coroutine[Any, Any, None]: ...
     def create_delegation_token(
         self,
         renewers: Names | None = None,
         *,
         owner: str | None = None,
         max_lifetime: Duration | None = None,
-    ) -> _Later[DelegationToken]: ...
+    ) -> Coroutine[Any, Any, DelegationToken]: ...
     def renew_delegation_token(
         self, token: DelegationToken | str, period: Duration | None = None
-    ) -> _Later[_datetime]: ...
+    ) -> Coroutine[Any, Any, _datetime]: ...
     def expire_delegation_token(
         self, token: DelegationToken | str, after: Duration | None = None
-    ) -> _Later[_datetime]: ...
-    def describe_delegation_tokens(self, owners: Names | None = None) -> _Later[list[DelegationToken]]: ...
+    ) -> Coroutine[Any, Any, _datetime]: ...
+    def describe_delegation_tokens(self, owners: Names | None = None) -> Coroutine[Any, Any, list[DelegationToken]]: ...
     def list_offsets(
-        self, group: str, partitions: Partitions | None = None
-    ) -> _Later[dict[TopicPartition, CommittedOffset]]: ...
-    def alter_offsets(self, group: str, offsets: _Offsets) -> _Later[None]: ...
-    def delete_offsets(self, group: str, partitions: Partitions) -> _Later[None]: ...
-    def earliest_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
-    def latest_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
-    def count_jobs(self, group: str) -> _Later[dict[TopicPartition, JobCounts]]: ...
-    def redrive(self, group: str, dead_letter: TopicName) -> _Later[Redriven]: ...
-    def count_records(self, ranges: _Ranges) -> _Later[dict[TopicPartition, int]]: ...
-    def offsets_for_times(self, timestamps: _Times) -> _Later[dict[TopicPartition, OffsetAndTimestamp | None]]: ...
+        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
+    def committed_offsets(
+        self, group_id: str, partitions: Partitions | None = None
+    ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
+    def alter_offsets(
+        self, group_id: str | None = None, offsets: Offsets | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, None]: ...
+    def delete_offsets(
+        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, None]: ...
+    def earliest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def latest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def count_jobs(
+        self, group_id: str | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, dict[TopicPartition, JobCounts]]: ...
+    def redrive(
+        self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, Redriven]: ...
+    def count_records(self, ranges: OffsetRanges) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
+    def offsets_for_times(
+        self, timestamps: Moments
+    ) -> Coroutine[Any, Any, dict[TopicPartition, OffsetAndTimestamp | None]]: ...
     def delete_records(
         self, before: dict[TopicPartition, int] | dict[tuple[str, int], int]
-    ) -> _Later[dict[TopicPartition, int]]: ...
+    ) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
     def balance(
         self,
         *,
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
-    ) -> _Later[MovePlan]: ...
+        progress: bool | Callable[[MoveProgress], object] | None = None,
+    ) -> Coroutine[Any, Any, MovePlan]: ...
     def drain(
         self,
         brokers: Numbers,
@@ -4542,8 +4667,8 @@ class AsyncAdmin(_Admins):
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
-    ) -> _Later[MovePlan]: ...
+        progress: bool | Callable[[MoveProgress], object] | None = None,
+    ) -> Coroutine[Any, Any, MovePlan]: ...
     def reassign(
         self,
         targets: dict[TopicPartition, list[int]] | dict[tuple[str, int], list[int]],
@@ -4551,18 +4676,22 @@ class AsyncAdmin(_Admins):
         dry_run: bool = False,
         throttle: Size | None = None,
         timeout: Duration | None = None,
-        progress: Callable[[MoveProgress], object] | None = None,
-    ) -> _Later[MovePlan]: ...
+        progress: bool | Callable[[MoveProgress], object] | None = None,
+    ) -> Coroutine[Any, Any, MovePlan]: ...
     def alter_partition_reassignments(
         self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
-    ) -> _Later[None]: ...
-    def list_partition_reassignments(self) -> _Later[dict[TopicPartition, Reassignment]]: ...
-    def unregister(self, node: int) -> _Later[None]: ...
-    def describe_cluster(self) -> _Later[ClusterDescription]: ...
-    def describe_log_dirs(self, brokers: Numbers | None = None) -> _Later[list[LogDir]]: ...
-    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> _Later[Diagnosis]: ...
-    def __aenter__(self) -> _Later[Self]: ...
-    def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
+    ) -> Coroutine[Any, Any, None]: ...
+    def list_partition_reassignments(self) -> Coroutine[Any, Any, dict[TopicPartition, Reassignment]]: ...
+    def unregister(self, broker: int | None = None, *, node: int | None = None) -> Coroutine[Any, Any, None]: ...
+    def describe_cluster(self) -> Coroutine[Any, Any, ClusterDescription]: ...
+    def describe_log_dirs(self, brokers: Numbers | None = None) -> Coroutine[Any, Any, list[LogDir]]: ...
+    def doctor(
+        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
+    ) -> Coroutine[Any, Any, Diagnosis]: ...
+    def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
+    def __aexit__(
+        self, *_exception: type[BaseException] | BaseException | TracebackType | None
+    ) -> Coroutine[Any, Any, None]: ...
 
 @final
 class NativeScan:
@@ -4622,7 +4751,7 @@ class NativeScan:
         """Return the same scan with at most this many rows."""
     def within(self, ranges: Sequence[tuple[int, int, int]]) -> NativeScan:
         """Return the same scan with only these offsets: partition, first offset, and the offset after the last."""
-    def since(self, timestamp: _Moment) -> NativeScan:
+    def since(self, timestamp: Moment) -> NativeScan:
         """Return the same scan without the records before this time."""
     def splits(self, count: int) -> list[NativeScan]:
         """Split the scan into up to `count` scans with about the same number of offsets each."""
@@ -4726,7 +4855,7 @@ class NativeQueue:
         """Return no more jobs. Those in work can still be accepted."""
     def next(self, timeout: Duration | None) -> Job | None:
         """Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none."""
-    def next_later(self, timeout: Duration | None) -> _Later[Job | None]:
+    def next_later(self, timeout: Duration | None) -> Coroutine[Any, Any, Job | None]:
         """Like `next`, for asyncio."""
     def begin_run(self, has_dead_letters: bool) -> None:
         """Note that `run` begins. The queue is closed when it ends."""
@@ -4734,7 +4863,7 @@ class NativeQueue:
         """Return a job that has arrived with its last delivery, also after `stop`."""
     def flush(self) -> None:
         """Wait until the brokers have answered all decisions so far."""
-    def flush_later(self) -> _Later[None]:
+    def flush_later(self) -> Coroutine[Any, Any, None]:
         """Like `flush`, for asyncio."""
     def release_unfinished(self) -> None:
         """Release the last jobs of loops that have ended without a decision."""
@@ -4750,7 +4879,7 @@ class NativeQueue:
         """Create a producer for dead letters, for asyncio."""
     def close(self) -> None:
         """Report the finished jobs, release the others and leave the group."""
-    def close_later(self) -> _Later[None]:
+    def close_later(self) -> Coroutine[Any, Any, None]:
         """Like `close`, for asyncio."""
 
 @final
@@ -4763,7 +4892,7 @@ class NativeJobs:
 class NativeAsyncJobs:
     """The iterator of `AsyncQueue`."""
     def __aiter__(self) -> Self: ...
-    def __anext__(self) -> _Later[Job]: ...
+    def __anext__(self) -> Coroutine[Any, Any, Job]: ...
 
 @final
 class NativeBatches:

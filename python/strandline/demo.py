@@ -308,9 +308,7 @@ class Reading:
     def _guarded(self, index: int) -> None:
         try:
             # A heartbeat informs a member that the other one has joined; by default it sends one every three seconds.
-            with self.cluster.consumer(
-                group_id=GROUP, auto_offset_reset="earliest", heartbeat_interval_ms=50
-            ) as consumer:
+            with self.cluster.consumer(group_id=GROUP, start="earliest", heartbeat_interval_ms=50) as consumer:
                 self._share(consumer, index)
                 self.together.wait(self.PATIENCE)
                 self._read(consumer, index)
@@ -348,7 +346,7 @@ def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
     found: dict[bytes | None, Delay] = defaultdict(Delay)
     parse = json.JSONDecoder().raw_decode
     size = 0
-    with cluster.consumer(TOPIC, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+    with cluster.consumer(TOPIC, start="earliest", stop_at_end=True) as consumer:
         for message in step.track(consumer, total):
             value = message.value or b"{}"
             size += len(value)
@@ -362,7 +360,7 @@ def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
 
 def scanned(topic: sl.Topic) -> polars.DataFrame:
     """Read the topic as a table into polars: the fields of its JSON values are columns."""
-    return topic.scan(value="json", columns=["carrier", "hour", "dep_delay", "arr_delay"]).to_polars()
+    return topic.scan(value_format="json", columns=["carrier", "hour", "dep_delay", "arr_delay"]).to_polars()
 
 
 def disagreements(frame: polars.DataFrame, found: dict[str, Delay]) -> list[str]:

@@ -1,9 +1,9 @@
 """Kafka's errors, one exception each.
 
-Every exception here is a `KafkaError` and has the error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and
-whether it is ``retriable``: whether the same call may succeed later. The classes are created from the same table that
-the wire protocol uses: ``UNKNOWN_TOPIC_OR_PARTITION`` is `UnknownTopicOrPartitionError`, ``KAFKA_STORAGE_ERROR`` is
-`KafkaStorageError`.
+`StrandlineError` is the base of this package's errors. Every other exception here is a `KafkaError`, which has the
+error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and whether it is ``retriable``: whether the same call
+may succeed later. The classes are created from the same table that the wire protocol uses:
+``UNKNOWN_TOPIC_OR_PARTITION`` is `UnknownTopicOrPartitionError`, ``KAFKA_STORAGE_ERROR`` is `KafkaStorageError`.
 
 >>> import strandline as sl
 >>> sl.errors.TopicAlreadyExistsError.code, sl.errors.TopicAlreadyExistsError.name
@@ -19,7 +19,11 @@ connection (`NetworkError`) a ``ConnectionError``, an invalid configuration or a
 from strandline._strandline import _error_table
 
 
-class KafkaError(Exception):
+class StrandlineError(Exception):
+    """The base of `KafkaError`, `PipelineError` and `ExplorationError`."""
+
+
+class KafkaError(StrandlineError):
     """The base of all errors that a Kafka cluster returns, or that occur in the client."""
 
     code: int = -1
@@ -89,4 +93,6 @@ class ForkedError(KafkaError):
     """The object was created before `os.fork()`, and this is the child process: create a new one here."""
 
 
-__all__ = sorted(name for name, value in globals().items() if isinstance(value, type) and issubclass(value, KafkaError))
+__all__ = sorted(
+    name for name, value in globals().items() if isinstance(value, type) and issubclass(value, StrandlineError)
+)

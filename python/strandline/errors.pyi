@@ -1,6 +1,8 @@
 """Kafka's errors, one exception each; a test compares this file with the classes of `errors.py`."""
 
-class KafkaError(Exception):
+class StrandlineError(Exception): ...
+
+class KafkaError(StrandlineError):
     code: int
     name: str
     retriable: bool
@@ -262,6 +264,7 @@ __all__ = [
     "StaleBrokerEpochError",
     "StaleControllerEpochError",
     "StaleMemberEpochError",
+    "StrandlineError",
     "StreamsInvalidTopologyEpochError",
     "StreamsInvalidTopologyError",
     "StreamsTopologyDescriptionUpdateFailedError",

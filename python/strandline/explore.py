@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from strandline._arguments import Duration, Names, PathName, Paths, Settings, Topics, convert
+from strandline._arguments import convert
 from strandline._explore import comparison, offsets
 from strandline._explore.explorer import Explorer, Options, unfinished
 from strandline._explore.judge import EXPECTATIONS
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from strandline._explore.launcher import Program
     from strandline._explore.schedule import Kind
     from strandline.differences import Differences
+    from strandline.typing import Duration, Names, PathName, Paths, Settings, Topics
 
 __all__ = ["ExplorationError", "Finding", "Report", "Result", "Run", "explore", "replay"]
 

@@ -20,9 +20,9 @@ from strandline.errors import GroupIdNotFoundError, KafkaError, UnsupportedVersi
 if TYPE_CHECKING:
     from typing_extensions import disjoint_base
 
-    from strandline._arguments import TopicName
     from strandline._strandline import Admin
     from strandline.types import GroupDescription, JobCounts, Redriven, TopicPartition
+    from strandline.typing import TopicName
 else:
 
     def disjoint_base(kind: type) -> type:
@@ -79,7 +79,7 @@ class Group:
         are not done.
         """
         try:
-            committed = self._admin.list_offsets(self._group_id)
+            committed = self._admin.committed_offsets(self._group_id)
         except GroupIdNotFoundError:
             # Some brokers answer so for a share group.
             return self._lag_of(self.jobs())

@@ -11,7 +11,7 @@
 ...         output="totals",
 ...     )
 ...     totals.run(until="latest").written
-...     cluster.topic("totals").scan(value="json").to_pyarrow()["total"].to_pylist()
+...     cluster.topic("totals").scan(value_format="json").to_pyarrow()["total"].to_pylist()
 1
 [12]
 """
@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
 from strandline._optional import needs
@@ -33,12 +33,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from zoneinfo import ZoneInfo
 
-    from strandline._arguments import Duration, Size, TopicName
     from strandline._pipelines.preview import Inputs
     from strandline._strandline import Client, Cluster
+    from strandline.typing import Duration, FrameKind, Input, Position, Size, TopicName
 
-    _Frame = Literal["polars", "pandas", "pyarrow"]
-    _Input: TypeAlias = Rows | Table | TopicName
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table"]
 
@@ -63,8 +61,8 @@ def rows(
     before, after : float, str or timedelta
         Margins: each call also gets the rows of this long before and after its windows.
     **options
-        `partitions`, `columns`, `key`, `value` ("json" by default), `schema` and `errors`, as in `Topic.scan`. With
-        ``errors="reject"`` a record that cannot be decoded is a rejected row.
+        `partitions`, `columns`, `key_format`, `value_format` ("json" by default), `schema` and `errors`, as in
+        `Topic.scan`. With ``errors="reject"`` a record that cannot be decoded is a rejected row.
     """
     topic = convert.topic("topic", topic)
     return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options))
@@ -81,7 +79,7 @@ def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **o
         The column with the key. If the values have no such field, it is the record's key as text. The column `key`
         itself is the record's key in its `key_format`, as in `rows`.
     key_format : str, optional
-        The format of the records' keys if they are no text, as `key` of `Topic.scan`: "int64", "schema" and others.
+        The format of the records' keys if they are no text, as in `Topic.scan`: "int64", "schema" and others.
     **options
         As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output,
         needs a `schema`.
@@ -131,8 +129,9 @@ class Pipeline:
     output : str, optional
         The topic for the results. It is created if it does not exist.
     key : str or list of str, optional
-        The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic. They stay in
-        the value.
+        The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic.
+    keep_key : bool, default True
+        Whether those columns stay in the value too.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
     window : float, str or timedelta, optional
         The length of tumbling windows, which may be months or years: "1mo", "1y". Without one, each call gets the rows
@@ -158,15 +157,16 @@ class Pipeline:
         name: str,
         query: str | Callable[..., Any],
         *,
-        inputs: Mapping[str, _Input] | _Input | list[_Input] | tuple[_Input, ...],
+        inputs: Mapping[str, Input] | Input | list[Input] | tuple[Input, ...],
         output: TopicName | None = None,
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
+        keep_key: bool = True,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
         window: Duration | None = None,
         zone: str | ZoneInfo | None = None,
         lateness: Duration = "0s",
         idle: Duration | None = "30s",
-        start: Any = "earliest",
+        start: Position = "earliest",
         batch_rows: int = 250_000,
         memory: Size = 2 << 30,
     ) -> None:
@@ -182,6 +182,7 @@ class Pipeline:
             tables={name: it for name, it in given.items() if isinstance(it, Table)},
             output=None if output is None else convert.topic("output", output),
             key=key,
+            keep_key=keep_key,
             value_format=value_format,
             grid=grid_of(window, zone),
             lateness=millis("lateness", lateness),
@@ -208,7 +209,12 @@ class Pipeline:
         return self._given_client
 
     def preview(
-        self, start: Any = "earliest", end: Any = "latest", *, frame: _Frame | None = None, check: bool = True
+        self,
+        start: Position = "earliest",
+        end: Position = "latest",
+        *,
+        frame: FrameKind | None = None,
+        check: bool = True,
     ) -> Any:
         """Return the results for the records between two positions, with the windows that are open. Writes nothing.
 
@@ -237,7 +243,7 @@ class Pipeline:
 
         return self._shown(preview.of_topics(self._spec, self._client, start, end), frame, check)
 
-    def apply(self, frames: Mapping[str, Any], *, frame: _Frame | None = None, check: bool = True) -> Any:
+    def apply(self, frames: Mapping[str, Any], *, frame: FrameKind | None = None, check: bool = True) -> Any:
         """Return the results for frames instead of topics, as `preview` does. This is for tests, and needs no cluster.
 
         Parameters
@@ -287,7 +293,7 @@ class Pipeline:
         -------
         PipelineStatus
             The numbers of rows that were `read`, `written` and `rejected` or are `waiting` in open windows, the `lag`,
-            and the end of the last `closed` window.
+            and the end of the last closed window, `closed_at`.
 
         Raises
         ------
@@ -318,7 +324,7 @@ class Pipeline:
         stop_earlier(self._client, self.name)
         return LivePipeline(Runner(self._spec, self._query(), self._client))
 
-    def reset(self, start: Any = None) -> None:
+    def reset(self, start: Position | None = None) -> None:
         """Stop it wherever it runs, and forget its state. What it has written stays, and may be written again.
 
         Parameters

@@ -18,7 +18,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from strandline._arguments import Duration, TopicName, convert
+from strandline._arguments import convert
 from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
@@ -29,12 +29,13 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Job, NativeQueue
     from strandline._workers.jobs import JobRunner
-    from strandline._workers.pool import Worked
     from strandline.scan import Progress
+    from strandline.types import Worked
+    from strandline.typing import Duration, TopicName
 
 __all__ = ["AsyncQueue", "Queue"]
 
-# How long `close` waits for the jobs that `run` has in work, in seconds.
+# How long `close` waits for the jobs that `process` has in work, in seconds.
 _CLOSING = 30.0
 
 
@@ -73,19 +74,19 @@ class _Base:
         return Counts(*self._native.counts)
 
     def stop(self) -> None:
-        """End loops over the queue, and `run`, after the jobs in work. Any thread may call it."""
+        """End loops over the queue, and `process`, after the jobs in work. Any thread may call it."""
         self._native.stop()
         if self._runner is not None:
             self._runner.control.stop()
 
     def _begin(self, handler: Callable[[Job], object], *numbers: Any, is_async: bool) -> JobRunner:
-        """Return the runner for a call of `run`, with the numbers of workers and retries and the backoff."""
+        """Return the runner for a call of `process`, with the numbers of workers and retries and the backoff."""
         # Workers need modules that take longer to import than the rest of the package.
         from strandline._workers.jobs import JobRunner
         from strandline._workers.pool import Rules
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
-            sentence = f"run is running on {self!r} already: give that call more workers, or create another queue"
+            sentence = f"process is running on {self!r} already: give that call more workers, or create another queue"
             raise InvalidRequestError(sentence)
         self._runner = JobRunner(self._native, Rules(handler, *numbers), is_async=is_async)
         return self._runner
@@ -107,9 +108,9 @@ class Queue(_Base):
     """A member of a share group, which gets messages one by one; created by `Cluster.queue` and `Client.queue`.
 
     The group's members share all partitions: each message is locked for one of them until it is accepted, released or
-    rejected, and a slow message holds up no other. Use `run`, or a loop with `acknowledgement="explicit"` whose body
-    is in `with job:`. If the body raises, the job is released, and a member gets it again. Each thread may have its own
-    loop. Ctrl-C ends the wait for a job.
+    rejected, and a slow message holds up no other. Use `process`, or a loop with `acknowledgement="explicit"` whose
+    body is in `with job:`. If the body raises, the job is released, and a member gets it again. Each thread may have
+    its own loop. Ctrl-C ends the wait for a job.
 
     Without that argument, a loop also accepts a job at its next turn and at `break` or `return`, even if the work on it
     is not done. If such a loop ends for another or an unknown reason, its last job is released.
@@ -138,7 +139,7 @@ class Queue(_Base):
         """
         return self._native.next(timeout)
 
-    def run(
+    def process(
         self,
         handler: Callable[[Job], object],
         *,
@@ -159,7 +160,7 @@ class Queue(_Base):
         Parameters
         ----------
         handler : function
-            It gets the job. An `async def` is refused with a `TypeError`: use `AsyncQueue.run`.
+            It gets the job. An `async def` is refused with a `TypeError`: use `AsyncQueue.process`.
         workers : int, default 1
             The number of threads.
         retries : int, default 5
@@ -189,8 +190,8 @@ class Queue(_Base):
         ...         for address in ("ada@example.com", "grace", "edith@example.com"):
         ...             _ = producer.send("emails", address)
         ...     queue = cluster.queue("emails", group_id="senders", idle_timeout=1)
-        ...     queue.run(send, workers=4, retries=1, backoff=0.1, dead_letter="emails.failed")
-        ...     [failed] = cluster.consumer("emails.failed", auto_offset_reset="earliest", stop_at_end=True)
+        ...     queue.process(send, workers=4, retries=1, backoff=0.1, dead_letter="emails.failed")
+        ...     [failed] = cluster.consumer("emails.failed", start="earliest", stop_at_end=True)
         ...     failed.value, dict(failed.headers)["__dlq.errors.message"]
         Worked(done=2, failed=1)
         (b'grace', b"ValueError('no address')")
@@ -199,10 +200,13 @@ class Queue(_Base):
         runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
+    run = process
+    """Another name for `process`."""
+
     def close(self) -> None:
         """Report the finished jobs, hand the others back, and leave the group; a second call does nothing.
 
-        During `run` it first waits up to 30 seconds for the jobs in work.
+        During `process` it first waits up to 30 seconds for the jobs in work.
         """
         if (runner := self._runner) is not None and runner.has_begun:
             runner.control.stop()
@@ -255,7 +259,7 @@ class AsyncQueue(_Base):
         """Wait for the next job: see `Queue.next`."""
         return await self._native.next_later(timeout)
 
-    async def run(
+    async def process(
         self,
         handler: Callable[[Job], Awaitable[object]],
         *,
@@ -277,18 +281,21 @@ class AsyncQueue(_Base):
         workers : int, default 1
             How many jobs are in work at once.
         retries, backoff, dead_letter, progress
-            As in `Queue.run`.
+            As in `Queue.process`.
 
         Returns
         -------
         Worked
-            As in `Queue.run`.
+            As in `Queue.process`.
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )
+
+    run = process
+    """Another name for `process`."""
 
     async def close(self) -> None:
         """Report the finished jobs, hand the others back, and leave the group: see `Queue.close`."""

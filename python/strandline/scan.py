@@ -5,7 +5,7 @@
 ...     with cluster.producer() as producer:
 ...         for number in range(3):
 ...             _ = producer.send("numbers", value=str(number))
-...     scan = cluster.topic("numbers").scan(columns=["offset", "value"], value="utf8")
+...     scan = cluster.topic("numbers").scan(columns=["offset", "value"], value_format="text")
 ...     scan.to_pyarrow().to_pydict()
 {'offset': [0, 1, 2], 'value': ['0', '1', '2']}
 
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline import _advice
+from strandline._arguments import convert
 from strandline._optional import needs
 from strandline._progress import Progress
 from strandline._scans import ends, preview, reading
@@ -37,8 +38,8 @@ if TYPE_CHECKING:
     import pyarrow.dataset
     from typing_extensions import Self
 
-    from strandline._arguments import PathName
     from strandline._strandline import NativeScan
+    from strandline.typing import PathName
 
 __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
 
@@ -224,7 +225,7 @@ class Scan:
         ...     with cluster.producer() as producer:
         ...         for number in range(9):
         ...             _ = producer.send("numbers", value=str(number))
-        ...     lazy = cluster.topic("numbers").scan(value="utf8").scan_polars()
+        ...     lazy = cluster.topic("numbers").scan(value_format="text").scan_polars()
         ...     lazy.filter(pl.col("offset") > 6).select("value").collect().to_series().to_list()
         ['7', '8']
         """
@@ -248,7 +249,7 @@ class Scan:
         ...     with cluster.producer() as producer:
         ...         for carrier in ("UA", "AA", "UA"):
         ...             _ = producer.send("flights", key=carrier)
-        ...     flights = cluster.topic("flights").scan(key="utf8").to_duckdb()
+        ...     flights = cluster.topic("flights").scan(key_format="text").to_duckdb()
         ...     flights.aggregate("key, count(*) as flights").order("key").fetchall()
         [('AA', 1), ('UA', 2)]
         """
@@ -310,24 +311,28 @@ class Scan:
         """
         return self._native.count()
 
-    def write_parquet(self, where: PathName, *, progress: Progress = False, **options: Any) -> int:
+    def write_parquet(
+        self, path: PathName | None = None, *, progress: Progress = False, where: PathName | None = None, **options: Any
+    ) -> int:
         """Write the scan to a Parquet file, batch by batch, and return the number of rows.
 
         The file appears only when it is complete: if this fails, an existing file is unchanged.
 
         Parameters
         ----------
-        where : path-like
+        path : path-like
             The path of the file.
         progress : bool or callable, default False
             As in `to_batches`.
+        where : path-like, optional
+            Another name for `path`.
         **options
             The options of `pyarrow.parquet.ParquetWriter`.
         """
         needs("pyarrow.parquet", "Scan.write_parquet")
         from strandline._scans.parquet import write
 
-        return write(self._native, where, progress, options)
+        return write(self._native, convert.either(path=path, where=where), progress, options)
 
     def select(self, columns: str | Sequence[str]) -> Scan:
         """Return the same scan with only these of its columns, in this order.
@@ -374,7 +379,7 @@ class Scan:
         ...     with cluster.producer() as producer:
         ...         for delay in range(9):
         ...             _ = producer.send("flights", {"delay": delay})
-        ...     cluster.topic("flights").scan(value="json", columns=["offset", "delay"]).head(2)
+        ...     cluster.topic("flights").scan(value_format="json", columns=["offset", "delay"]).head(2)
         offset  delay
         int64   int64
         0       0

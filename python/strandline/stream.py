@@ -3,7 +3,7 @@
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster, cluster.producer() as producer:
 ...     topic = cluster.create_topic("numbers")
-...     with topic.stream(value="utf8", columns=["offset", "value"], batch_rows=2) as stream:
+...     with topic.stream(value_format="text", columns=["offset", "value"], batch_rows=2) as stream:
 ...         for number in range(4):
 ...             _ = producer.send("numbers", value=str(number))
 ...         for batch in stream:
@@ -19,7 +19,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from strandline._arguments import Duration, Numbers, convert
+from strandline._arguments import convert
 from strandline._optional import needs
 from strandline._strandline import NativeStream
 from strandline.errors import ClosedError
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from strandline.types import TopicPartition
+    from strandline.typing import Duration, Numbers
 
     _Callback = Callable[[list[TopicPartition]], object] | None
 
@@ -110,9 +111,12 @@ class Stream:
         found = _next([self], None if timeout is None else convert.seconds("timeout", timeout))
         return None if found is None else found[1]
 
-    def end_offsets(self) -> dict[int, int]:
+    def latest_offsets(self) -> dict[int, int]:
         """Return the offset after the last record that can be read, for each partition of the topic."""
         return self._native.end_offsets()
+
+    end_offsets = latest_offsets
+    """Another name for `latest_offsets`."""
 
     def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
         """Continue at these offsets, as after an aborted transaction.

@@ -28,7 +28,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from strandline._arguments import Duration, convert
+from strandline._arguments import convert
 from strandline._strandline import Cluster, Message, Topic
 from strandline._system import locked
 from strandline._testing.seeds import fill
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from strandline.types import Acl
+    from strandline.typing import Duration
 
 # Kafka allows topic names of up to 249 characters; the rest is for the suffixes that make them unique.
 _NAME = 200
@@ -324,7 +325,7 @@ class KafkaTopic(str):
         found = self._read(isolation_level)
         if len(found) < wanted:
             level = isolation_level or "read_uncommitted"
-            with self.cluster.consumer(self.name, auto_offset_reset="earliest", isolation_level=level) as consumer:
+            with self.cluster.consumer(self.name, start="earliest", isolation_level=level) as consumer:
                 arrived = 0
                 while arrived < wanted and (left := until - time.monotonic()) > 0:
                     arrived += len(consumer.poll(timeout=left))
@@ -364,24 +365,38 @@ class TopicFactory:
         The cluster of the topics.
     test : str
         The name of the test.
-    partitions : int, default 1
+    num_partitions : int, default 1
         The number of partitions of a topic, unless the call has another.
     config : dict, optional
         Kafka's topic keys for all of the topics.
+    partitions : int, optional
+        Another name for `num_partitions`.
     """
 
     def __init__(
-        self, cluster: Cluster, test: str, partitions: int = 1, config: Mapping[str, Any] | None = None
+        self,
+        cluster: Cluster,
+        test: str,
+        num_partitions: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        *,
+        partitions: int | None = None,
     ) -> None:
         """Create topics in this cluster for the test with this name."""
         self.cluster = cluster
         self.made: list[KafkaTopic] = []
         self._base = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_NAME] or "test"
-        self._partitions = partitions
+        count = convert.either(num_partitions=num_partitions, partitions=partitions)
+        self._partitions = 1 if count is None else count
         self._config = dict(config or {})
 
     def __call__(
-        self, suffix: str = "", *, partitions: int | None = None, config: Mapping[str, Any] | None = None
+        self,
+        suffix: str = "",
+        *,
+        num_partitions: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        partitions: int | None = None,
     ) -> KafkaTopic:
         """Create a topic.
 
@@ -389,22 +404,25 @@ class TopicFactory:
         ----------
         suffix : str, optional
             Text at the end of the topic's name.
-        partitions : int, optional
+        num_partitions : int, optional
             By default the number that the factory has.
         config : dict, optional
             More topic keys, which override those of the factory.
+        partitions : int, optional
+            Another name for `num_partitions`.
 
         Returns
         -------
         KafkaTopic
         """
         base = f"{self._base}-{suffix}" if suffix else self._base
-        partitions = self._partitions if partitions is None else partitions
+        count = convert.either(num_partitions=num_partitions, partitions=partitions)
+        count = self._partitions if count is None else count
         config = {**self._config, **(config or {})}
         for number in itertools.count(1):
             name = base if number == 1 else f"{base}-{number}"
             try:
-                self.cluster.create_topic(name, partitions=partitions, config=config)
+                self.cluster.create_topic(name, num_partitions=count, config=config)
             except TopicAlreadyExistsError:
                 continue
             break

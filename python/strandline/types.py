@@ -67,13 +67,21 @@ class SentTable(NamedTuple):
     failed: list[tuple[int, KafkaError]]
 
 
-class Broker(NamedTuple):
+class BrokerInfo(NamedTuple):
     """A broker and its address."""
 
     id: int
     host: str
     port: int
     rack: str | None = None
+
+    def __repr__(self) -> str:
+        """Show the fields, under the name that programs may compare or evaluate."""
+        return f"Broker(id={self.id!r}, host={self.host!r}, port={self.port!r}, rack={self.rack!r})"
+
+
+Broker = BrokerInfo
+"""Another name for `BrokerInfo`."""
 
 
 class PartitionDescription(NamedTuple):
@@ -254,7 +262,7 @@ class ClusterDescription(NamedTuple):
 
     cluster_id: str | None
     controller: int | None
-    brokers: list[Broker]
+    brokers: list[BrokerInfo]
 
 
 class ConfigEntry(NamedTuple):
@@ -373,8 +381,15 @@ class JobCounts(NamedTuple):
     given_up: int | None
 
 
+class Worked(NamedTuple):
+    """How many messages are done, and how many failed to the end or were rejected. A released job is neither."""
+
+    done: int
+    failed: int
+
+
 class Redriven(NamedTuple):
-    """How many dead letters were ``sent`` back, and how many were ``skipped`` because their origin is deleted."""
+    """How many dead-letter records were ``sent`` back, and how many ``skipped`` because their origin is deleted."""
 
     sent: int
     skipped: int
@@ -426,6 +441,7 @@ class LogDir(NamedTuple):
 __all__ = [
     "Acl",
     "Broker",
+    "BrokerInfo",
     "BrokerLoad",
     "ClusterDescription",
     "CommittedOffset",
@@ -453,4 +469,5 @@ __all__ = [
     "TransactionDescription",
     "TransactionListing",
     "User",
+    "Worked",
 ]

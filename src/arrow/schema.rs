@@ -99,11 +99,11 @@ impl Decoding {
         Decoding::Float64,
     ];
 
-    /// Returns Arrow's name for it.
+    /// Returns the name by which users choose it.
     pub fn name(self) -> &'static str {
         match self {
             Decoding::Binary => "binary",
-            Decoding::Utf8 => "utf8",
+            Decoding::Utf8 => "text",
             Decoding::Int16 => "int16",
             Decoding::Int32 => "int32",
             Decoding::Int64 => "int64",
@@ -117,6 +117,8 @@ impl Decoding {
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
     pub fn parse(what: &str, name: &str) -> Result<Decoding, ScanError> {
+        // Arrow's name for text is accepted too.
+        let name = if name == "utf8" { "text" } else { name };
         Decoding::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
             let names: Vec<_> = Decoding::ALL.iter().map(|decoding| decoding.name()).collect();
             ScanError::Invalid(format!("{what} is {name:?}: it must be one of {}", names.join(", ")))

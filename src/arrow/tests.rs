@@ -223,7 +223,7 @@ fn undecodable_values_are_reported_or_null() {
         let mut reader = raise.reader();
         assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 1, "the good rows come first");
         let error = reader.next_batch().unwrap_err().to_string();
-        assert_eq!(error, "the value of the record at offset 1 of t-0 is not utf8: its bytes are not UTF-8");
+        assert_eq!(error, "the value of the record at offset 1 of t-0 is not text: its bytes are not UTF-8");
         assert!(reader.next_batch().unwrap().is_none(), "nothing follows an error");
         let shape = Shape { on_error: OnError::Null, ..shape };
         let found = rows(&raise.with_shape(shape).unwrap());

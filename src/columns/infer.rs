@@ -100,7 +100,7 @@ impl Inference {
         if self.root.has_too_many_names() {
             return Err(format!(
                 "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: give a \
-                 schema with the fields to read, or read the value as utf8"
+                 schema with the fields to read, or read the value as text"
             ));
         }
         let most = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));

@@ -14,9 +14,13 @@ const TIMES: [(&[&str], f64); 8] = [
     (&["w", "week", "weeks"], 604_800e3),
 ];
 
-/// The units of size, with their bytes. A letter alone, as in "2G", is missing because tools disagree about its factor.
-const SIZES: [(&str, i64); 9] = [
+/// The units of size, with their bytes. A letter alone, as in "2G", is a power of 1024, as it is for the JVM and Docker.
+const SIZES: [(&str, i64); 13] = [
     ("b", 1),
+    ("k", 1 << 10),
+    ("m", 1 << 20),
+    ("g", 1 << 30),
+    ("t", 1 << 40),
     ("kb", 1_000),
     ("mb", 1_000_000),
     ("gb", 1_000_000_000),
@@ -75,7 +79,7 @@ pub fn millis(text: &str) -> Option<f64> {
     }
 }
 
-/// Parses a size such as "500kB" or "1.5 GiB" to bytes; `None` for other text.
+/// Parses a size such as "500kB", "512M" or "1.5 GiB" to bytes; `None` for other text.
 pub fn bytes(text: &str) -> Option<i64> {
     let (number, unit, rest) = term(text.trim())?;
     let (_, factor) = SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;

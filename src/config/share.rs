@@ -115,7 +115,7 @@ keys! {
     RENEW_ACKNOWLEDGE_ENABLE: Bool = "share.renew.acknowledge.enable", (true), Any, Medium, Honoured, ClusterWide;
     /// The topic for records that the share group gives up. Without one, such records are skipped.
     DEAD_LETTER_TOPIC: Text = "errors.deadletterqueue.topic.name", (""), Any, Medium, Honoured, ClusterWide;
-    /// Whether a dead letter has the key and the value of its record. Otherwise its headers only say which record it was.
+    /// Whether a dead-letter record has the key and the value of the original. Otherwise its headers only say which record it was.
     DEAD_LETTER_COPY: Bool = "errors.deadletterqueue.copy.record.enable", (false), Any, Medium, Honoured, ClusterWide;
 }
 

@@ -66,11 +66,12 @@ names! {
     objects = "strandline._sending.objects": plain;
     pipeline = "strandline.pipeline": Pipeline;
     process = "strandline._workers.process": process, process_later;
+    progress = "strandline._progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
     scan = "strandline.scan": Committed, Scan, _left_out;
     stream = "strandline.stream": Stream;
-    types = "strandline.types": Acl, Broker, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
+    types = "strandline.types": Acl, BrokerInfo, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
         DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,
         MovePlan, MoveProgress, OffsetAndTimestamp, PartitionDescription, PartitionStatus, Quota, Reassignment,
         Redriven, ReplicaSize, SentPartition, SentTable, TimeSpan, TopicDescription, TopicPartition, TopicStatus,

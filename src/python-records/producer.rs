@@ -217,7 +217,7 @@ faces! {
         /// --------
         /// >>> from strandline import Cluster
         /// >>> with Cluster() as cluster:
-        /// ...     _ = cluster.create_topic("flights", partitions=4)
+        /// ...     _ = cluster.create_topic("flights", num_partitions=4)
         /// ...     cluster.producer().partitions_for("flights")
         /// [0, 1, 2, 3]
         fn partitions_for(&self, py, #[pyo3(from_py_with = arg::topic)] topic: String) -> Call {
@@ -327,7 +327,7 @@ faces! {
         ///     Or a list of dicts, which needs pyarrow; a field that a dict lacks is null.
         /// key : str or list of str, optional
         ///     A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
-        ///     `scan(key="int64")`. A list of columns becomes a JSON object. By default the key is null.
+        ///     `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
         ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
         /// key_format : {"binary", "text"}, default "binary"
         ///     "text" sends the column `key` as text, such as `b"42"`.
@@ -376,7 +376,7 @@ faces! {
         /// >>> with Cluster() as cluster, cluster.producer() as producer:
         /// ...     sent = producer.send_table("flights", flights, key="carrier")
         /// ...     topic = cluster.topic("flights")
-        /// ...     values = topic.scan(value="utf8").to_pyarrow()["value"].to_pylist()
+        /// ...     values = topic.scan(value_format="text").to_pyarrow()["value"].to_pylist()
         /// ...     copied = producer.send_table("copy", topic.scan(), key="key", value="value", timestamp="timestamp")
         /// >>> sent
         /// SentTable(rows=2, partitions={0: SentPartition(rows=2, first_offset=0, last_offset=1)}, failed=[])

@@ -33,7 +33,7 @@ use crate::producer_state::Inner;
 /// ...     with producer.transaction() as tx:
 /// ...         _ = producer.send("invoices", "invoice 2")
 /// ...         tx.abort()
-/// ...     options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
+/// ...     options = {"start": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
 /// ...     [message.value for message in cluster.consumer("invoices", **options)]
 /// [b'invoice 1']
 #[pyclass(frozen, module = "strandline")]
@@ -186,7 +186,7 @@ faces! {
         /// >>> with Cluster() as cluster, cluster.producer(transactional_id="copy") as producer:
         /// ...     with cluster.producer() as orders:
         /// ...         _ = orders.send("orders", "order 1")
-        /// ...     options = {"auto_offset_reset": "earliest", "enable_auto_commit": False}
+        /// ...     options = {"start": "earliest", "enable_auto_commit": False}
         /// ...     with cluster.consumer("orders", group_id="copy", **options) as consumer:
         /// ...         messages = consumer.poll(timeout=30)
         /// ...         with producer.transaction() as tx:

@@ -50,7 +50,9 @@ parameters! {
     data_dir: data_dir("data_dir") -> PathBuf;
     from_snapshot: path("from_snapshot") -> PathBuf;
     path: path("path") -> PathBuf;
-    stored_data_dir: path("data_dir") -> PathBuf;
+    stored_data_dir: stored_data_dir("data_dir") -> PathBuf;
+
+    start: log_end("start") -> String;
 
     dead_letter: topic("dead_letter") -> String;
     topic: topic("topic") -> String;

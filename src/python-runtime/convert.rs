@@ -42,7 +42,7 @@ pub fn config_resource(
         (None, None, Some(broker), false) => Ok(Resource::Broker(Some(broker))),
         (None, None, None, true) => Ok(Resource::Broker(None)),
         _ => Err(PyTypeError::new_err(
-            "name whose configs: topic=NAME, group=ID, broker=ID or all_brokers=True, one of them",
+            "name whose configs: topic=NAME, group_id=ID, broker=ID or all_brokers=True, one of them",
         )),
     }
 }
@@ -259,10 +259,9 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let module = py.import("datetime")?;
     let class = module.getattr("datetime")?;
     let refused = || {
-        let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
-        PyTypeError::new_err(format!(
-            "the timestamp is {kind}: it must be int (milliseconds since 1970), datetime, date, or str in ISO 8601"
-        ))
+        let takes =
+            "an int (milliseconds since 1970), a datetime, a date, or text in ISO 8601 such as '2026-01-31T12:00'";
+        kinds::refused("timestamp", value, takes)
     };
     let moment = if let Ok(text) = value.cast::<PyString>() {
         let digits = text.to_str()?;
@@ -280,7 +279,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
             return Err(refused());
         }
         // Python accepts more forms of ISO 8601, such as weeks.
-        class.call_method1("fromisoformat", (text,))?
+        class.call_method1("fromisoformat", (text,)).map_err(|_| refused())?
     } else if value.is_instance(&class)? {
         value.clone()
     } else if value.is_instance(&module.getattr("date")?)? {

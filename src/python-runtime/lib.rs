@@ -25,6 +25,7 @@ pub mod log;
 pub mod loops;
 pub mod objects;
 pub mod signals;
+pub mod spelling;
 pub mod tokens;
 pub mod types;
 

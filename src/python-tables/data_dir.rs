@@ -75,7 +75,7 @@ const INTERNAL: &str = "__";
 /// >>> data = sl.open_log(folder.name)
 /// >>> data.topics()
 /// ['flights']
-/// >>> data.topic("flights").scan(columns=["offset", "key"], key="utf8").to_polars().rows()
+/// >>> data.topic("flights").scan(columns=["offset", "key"], key_format="text").to_polars().rows()
 /// [(0, 'UA'), (1, 'AA')]
 #[pyfunction]
 #[pyo3(signature = (data_dir, cluster_id=None, **options))]

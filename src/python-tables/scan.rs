@@ -97,11 +97,11 @@ pub(crate) fn fix<'py>(
     let mut shape = Shape {
         key: match given.key {
             "schema" => Decoding::Binary,
-            key => decoding("key", key, "schema")?,
+            key => decoding("key_format", key, "schema")?,
         },
         value: match given.value {
             "json" | "schema" | "debezium" => Decoding::Binary,
-            value => decoding("value", value, "json, schema, debezium")?,
+            value => decoding("value_format", value, "json, schema, debezium")?,
         },
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
@@ -123,7 +123,8 @@ pub(crate) fn fix<'py>(
             "read_uncommitted" => false,
             "read_committed" => true,
             other => {
-                let sentence = format!("isolation is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
+                let sentence =
+                    format!("isolation_level is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
                 return Err(PyValueError::new_err(sentence));
             }
         },

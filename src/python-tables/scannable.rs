@@ -1,7 +1,7 @@
 //! `scan` and its short forms: the same for a topic of a cluster and for a topic in a data dir.
 
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PyTuple};
 
 /// Gives a class the method `scan` and its short forms. Its method `origin` returns where the records are, and the topic's name.
 #[macro_export]
@@ -31,11 +31,11 @@ macro_rules! scannable {
             ///     default all. If a field is not among the inferred ones, all records are searched for it.
             /// headers : bool, default True
             ///     `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
-            /// key : str, default "binary"
-            ///     The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
-            ///     "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
-            /// value : str, default "binary"
-            ///     Like `key`, or "json": each field of the JSON objects becomes a column. The column has the field's
+            /// key_format : str, default "binary"
+            ///     The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
+            ///     "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+            /// value_format : str, default "binary"
+            ///     Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             ///     name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
             ///     Each value is read as it was sent: integers keep all digits, and a field with values of different
             ///     kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
@@ -56,7 +56,7 @@ macro_rules! scannable {
             ///     The largest number of rows in one record batch.
             /// limit : int, optional
             ///     The largest number of rows in total.
-            /// isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
+            /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             ///     "read_uncommitted" includes the records of open and aborted transactions.
             /// read_to_end : bool, default False
             ///     Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
@@ -68,6 +68,8 @@ macro_rules! scannable {
             /// strict : bool, default False
             ///     Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             ///     the nearest end of the log.
+            /// key, value, isolation : str, optional
+            ///     Other names for `key_format`, `value_format` and `isolation_level`.
             ///
             /// Raises
             /// ------
@@ -83,18 +85,19 @@ macro_rules! scannable {
             /// ...     with cluster.producer() as producer:
             /// ...         for carrier in ("UA", "AA", "UA"):
             /// ...             _ = producer.send("flights", key=carrier)
-            /// ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key="utf8")
+            /// ...     scan = cluster.topic("flights").scan(start=1, columns=["offset", "key"], key_format="text")
             /// ...     scan.to_polars().rows()
             /// [(1, 'AA'), (2, 'UA')]
             #[pyo3(
                 signature = (
-                    start=None, end=None, *, partitions=None, columns=None, headers=true, key="binary", value="binary",
-                    schema=None, binary="auto", errors="raise", batch_rows=None, limit=None, isolation="read_committed",
-                    read_to_end=false, tombstones=None, strict=false
+                    start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
+                    schema=None, binary="auto", errors="raise", batch_rows=None, limit=None, isolation_level=None,
+                    read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
-                    key='binary', value='binary', schema=None, binary='auto', errors='raise', batch_rows=None, limit=None, \
-                    isolation='read_committed', read_to_end=False, tombstones=None, strict=False)"
+                    key_format='binary', value_format='binary', schema=None, binary='auto', errors='raise', batch_rows=None, \
+                    limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, strict=False, \
+                    key=None, value=None, isolation=None)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -105,17 +108,20 @@ macro_rules! scannable {
                 #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
                 columns: Option<&Bound<'py, PyAny>>,
                 headers: bool,
-                key: &str,
-                value: &str,
+                key_format: Option<&str>,
+                value_format: Option<&str>,
                 schema: Option<&Bound<'py, PyAny>>,
                 binary: &str,
                 errors: &str,
                 batch_rows: Option<usize>,
                 limit: Option<u64>,
-                isolation: &str,
+                isolation_level: Option<&str>,
                 read_to_end: bool,
                 tombstones: Option<String>,
                 strict: bool,
+                key: Option<&str>,
+                value: Option<&str>,
+                isolation: Option<&str>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
@@ -123,14 +129,14 @@ macro_rules! scannable {
                     end,
                     partitions,
                     columns,
-                    key,
-                    value,
+                    key: strandline_python_runtime::either!(key_format, key)?.unwrap_or("binary"),
+                    value: strandline_python_runtime::either!(value_format, value)?.unwrap_or("binary"),
                     schema,
                     binary,
                     errors,
                     batch_rows,
                     limit,
-                    isolation,
+                    isolation: strandline_python_runtime::either!(isolation_level, isolation)?.unwrap_or("read_committed"),
                     headers,
                     read_to_end,
                     tombstones,
@@ -183,7 +189,7 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                $crate::scannable::read(slf.as_any(), "to_pandas", options)
+                $crate::scannable::read(slf.as_any(), "to_pandas", None, options)
             }
 
             /// Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
@@ -197,7 +203,7 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                $crate::scannable::read(slf.as_any(), "to_polars", options)
+                $crate::scannable::read(slf.as_any(), "to_polars", None, options)
             }
 
             /// Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
@@ -211,16 +217,55 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                $crate::scannable::read(slf.as_any(), "to_pyarrow", options)
+                $crate::scannable::read(slf.as_any(), "to_pyarrow", None, options)
+            }
+
+            /// Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
+            ///
+            /// Parameters
+            /// ----------
+            /// connection : duckdb.DuckDBPyConnection, optional
+            ///     By default DuckDB's default connection.
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(name = "to_duckdb", signature = (connection=None, **options))]
+            fn read_duckdb<'py>(
+                slf: &Bound<'py, Self>,
+                connection: Option<&Bound<'py, PyAny>>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                $crate::scannable::read(slf.as_any(), "to_duckdb", connection, options)
+            }
+
+            /// Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
+            ///
+            /// Parameters
+            /// ----------
+            /// path : path-like
+            /// **options
+            ///     As in `scan`.
+            ///
+            /// Returns
+            /// -------
+            /// int
+            ///     The number of rows.
+            #[pyo3(signature = (path, **options))]
+            fn write_parquet<'py>(
+                slf: &Bound<'py, Self>,
+                path: &Bound<'py, PyAny>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                $crate::scannable::read(slf.as_any(), "write_parquet", Some(path), options)
             }
         }
     };
 }
 
-/// Scans a topic and calls a method of the scan, which gets the option `progress`.
+/// Scans a topic and calls a method of the scan, which gets `argument` and the option `progress`.
 pub fn read<'py>(
     topic: &Bound<'py, PyAny>,
     method: &str,
+    argument: Option<&Bound<'py, PyAny>>,
     options: Option<&Bound<'py, PyDict>>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let (options, own) =
@@ -229,5 +274,6 @@ pub fn read<'py>(
         options.del_item("progress")?;
         own.set_item("progress", progress)?;
     }
-    topic.call_method("scan", (), Some(&options))?.call_method(method, (), Some(&own))
+    let arguments = PyTuple::new(topic.py(), argument)?;
+    topic.call_method("scan", (), Some(&options))?.call_method(method, arguments, Some(&own))
 }

@@ -31,6 +31,7 @@ impl TableSpec {
     /// Checks the formats of the key and the value against the other options.
     pub fn new(mut options: TableOptions, key_format: &str, keep: bool, format: &str) -> PyResult<TableSpec> {
         let refused = |sentence: String| Err(PyValueError::new_err(sentence));
+        let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
             return refused(format!("key_format is {key_format:?}: it must be 'binary' or 'text'"));
         }

@@ -16,12 +16,13 @@ from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStrea
 from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 
 import strandline as sl
+from strandline._arguments import convert
 from strandline._scans import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-_OF_SCAN = ("key", "value", "errors", "isolation")
+_OF_SCAN = ("key_format", "value_format", "errors", "isolation_level")
 _OPTIONS = ("bootstrap_servers", "config", "schema_registry", "topic", "start", "end", "splits", *_OF_SCAN)
 _OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 
@@ -38,6 +39,10 @@ class _Request:
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): it for name, it in options.items()}
         for alias in {"subscribe", "path"} & self.options.keys():
             self.options["topic"] = self.options.pop(alias)
+        for name, other in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
+            if other in self.options:
+                given = {name: self.options.get(name), other: self.options.pop(other)}
+                self.options[name] = str(convert.either(**given))
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(
                 f"{unknown[0]} is no option: they are {', '.join(_OPTIONS)}. Spark shows options in plans and logs, "
@@ -61,7 +66,7 @@ class _Request:
     def scan(self, start: Any, end: Any, schema: pa.Schema | None = None, **more: Any) -> sl.Scan:
         """Return a scan. With Spark's schema, fields of JSON values are not inferred again."""
         options: dict[str, Any] = {name: self.options[name] for name in _OF_SCAN if name in self.options}
-        if schema is not None and options.get("value") == "json":
+        if schema is not None and options.get("value_format") == "json":
             own = (*_OF_RECORDS, "error") if options.get("errors") == "column" else _OF_RECORDS
             fields = [it.with_name(_field_name(it.name, own)) for it in schema if it.name not in own]
             options["schema"] = pa.schema(fields)
@@ -102,8 +107,8 @@ class _BatchReader(_Reader, DataSourceReader):  # type: ignore[misc]
 
 class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
     def _offsets(self, position: Any) -> dict[str, Any]:
-        isolation: Any = self.request.options.get("isolation", "read_committed")
-        scan = self.request.topic.scan(position, columns=["offset"], isolation=isolation)
+        isolation: Any = self.request.options.get("isolation_level", "read_committed")
+        scan = self.request.topic.scan(position, columns=["offset"], isolation_level=isolation)
         offsets = {str(partition): start for partition, (start, _) in scan.ranges.items()}
         return {"topic_id": scan._native.state()["topic_id"], **offsets}
 

@@ -7,12 +7,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from strandline.errors import StrandlineError
+
 if TYPE_CHECKING:
     from strandline._explore.judge import Expectation, Verdict
     from strandline._explore.schedule import Schedule
 
 
-class ExplorationError(RuntimeError):
+class ExplorationError(StrandlineError, RuntimeError):
     """The program cannot be explored.
 
     Without any fault it fails, does not finish, or does different work each time. Or `outcome` or `done` raises an

@@ -10,7 +10,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any
 
-from strandline._arguments import Duration, convert
+from strandline._arguments import convert
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
     from strandline._pipelines.runner import Runner
     from strandline._pipelines.specs import PipelineStatus
+    from strandline.typing import Duration
 
 LOG = logging.getLogger("strandline")
 # The pipelines that run in this process, by cluster and name.

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, NamedTuple
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._arguments import convert
 from strandline._pipelines.grid import DAY, Grid
 from strandline._pipelines.sql import Sql, parsed
+from strandline.errors import StrandlineError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -19,7 +22,7 @@ _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
 OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 
 
-class PipelineError(RuntimeError):
+class PipelineError(StrandlineError, RuntimeError):
     """A pipeline cannot go on, or its query is not fit for a stream. Nothing of the current step was written."""
 
     __module__ = "strandline"
@@ -45,6 +48,14 @@ class PipelineStatus(_Counts):
 
     used = 0
     waiting = 0
+
+    @property
+    def closed_at(self) -> datetime | None:
+        """The end of the last closed window, in UTC; `None` if there is none, or it is after the year 9999."""
+        if self.closed is not None:
+            with suppress(OverflowError):
+                return datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(milliseconds=self.closed)
+        return None
 
     def __repr__(self) -> str:
         """Show all counts."""
@@ -81,8 +92,15 @@ def grid_of(window: object, zone: object) -> Grid | None:
 
 def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Check the options of an input, and add the defaults."""
+    options = dict(options)
+    for part in ("key", "value"):
+        given = convert.either(**{name: options.pop(name, None) for name in (f"{part}_format", part)})
+        if given is not None:
+            # A saved state has this spelling.
+            options[part] = "utf8" if given == "text" else given
     if unknown := [name for name in options if name not in _OPTIONS]:
-        sentence = f"{unknown[0]} is no option of an input: those of scan are {', '.join(_OPTIONS)}"
+        known = "partitions, columns, key_format, value_format, schema, errors"
+        sentence = f"{unknown[0]} is no option of an input: those of scan are {known}"
         raise TypeError(sentence)
     errors = options.get("errors", "raise")
     if errors not in ("raise", "null", "reject", "column"):
@@ -153,6 +171,7 @@ class Spec:
     start: Any
     batch_rows: int
     memory: int
+    keep_key: bool = True
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""

@@ -40,6 +40,8 @@ MARKERS = 0.002
 SETTLING = 10.0
 # The longest wait until a broker knows a new topic, in seconds.
 SPREADING = 10.0
+# The longest time without a transaction, in seconds. The console shows by these that a pipeline runs.
+HEARTBEAT = 10.0
 # The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
 LARGE = 128 << 10
 # Small segments, because only closed ones are compacted.
@@ -121,6 +123,9 @@ class Store:
         self._retired: list[str] = []
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._written: dict[str, dict[int, int]] = {}
+        # The offsets of the last transaction, and its time.
+        self._offsets: dict[TopicPartition, int] = {}
+        self._committed_at = time.monotonic()
         self.create(spec.state_topic, partitions=1, config=_STATE_CONFIGS)
         self._check_state_topic()
         self._producer = client.producer(transactional_id=spec.name, linger_ms=0)
@@ -230,11 +235,12 @@ class Store:
             self.create(topic)
         with self._producer.transaction() as transaction:
             for topic, table in results:
-                # The key stays in the value, so that a scan of the topic has the same columns.
                 key, value = self.spec.key_of(topic), table.column_names
                 if self.spec.value_format != "json":
                     # A column of only nulls has no type yet, and a schema that has it as null takes no value later.
                     value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
+                if not self.spec.keep_key:
+                    value = [name for name in value if name not in self.spec.keys_of(topic)]
                 self._send(topic, table, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
@@ -250,9 +256,17 @@ class Store:
             text = json.dumps({"format": FORMAT, **state, "outputs": outputs}, separators=(",", ":"))
             self._producer.send(self.spec.state_topic, text, key=self.spec.name, partition=0)
             if offsets:
-                transaction.send_offsets(self._group, {TopicPartition(*key): at for key, at in offsets.items()})
-        self._retired = []
+                self._offsets = {TopicPartition(*key): at for key, at in offsets.items()}
+                transaction.send_offsets(self._group, self._offsets)
+        self._retired, self._committed_at = [], time.monotonic()
         self._written |= {topic: {0: delivery.result().offset + 1} for topic, delivery in published.items()}
+
+    def heartbeat(self) -> None:
+        """Commit the group's offsets again if there has been no step for a while. This writes no record."""
+        if self._offsets and time.monotonic() >= self._committed_at + HEARTBEAT:
+            with self._producer.transaction() as transaction:
+                transaction.send_offsets(self._group, self._offsets)
+            self._committed_at = time.monotonic()
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)

@@ -1,1 +1,1 @@
-"""The workers of `Consumer.process` and `Queue.run`, and the loops over queues."""
+"""The workers of `Consumer.process` and `Queue.process`, and the loops over queues."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 PREFIX = "__dlq.errors."
-# The longest text of an error in a dead letter.
+# The longest text of an error in a dead-letter record.
 LONGEST = 1000
 
 
@@ -43,7 +43,7 @@ class DeadLetters:
             try:
                 return await self._send_keyed(letter, place)
             except (MessageTooLargeError, RecordListTooLargeError) as error:
-                LOG.warning("the dead letter of %s is too large, so a part is left out: %s", place, error)
+                LOG.warning("the dead-letter record of %s is too large, so a part is left out: %s", place, error)
         return await self._send(smallest)
 
     async def _send_keyed(self, letter: dict[str, Any], place: str) -> None:
@@ -67,7 +67,7 @@ class DeadLetters:
                 # The producer has tried for minutes, so this needs no pause.
                 if not error.retriable or self._control.is_stopping:
                     raise
-                LOG.warning("could not write a dead letter to %s, trying again: %s", self._topic, error)
+                LOG.warning("could not write a dead-letter record to %s, trying again: %s", self._topic, error)
             else:
                 return
 

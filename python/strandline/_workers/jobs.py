@@ -1,4 +1,4 @@
-"""`Queue.run` and `AsyncQueue.run`: the workers of a queue, and what becomes of a job after its handler.
+"""`Queue.process` and `AsyncQueue.process`: the workers of a queue, and what becomes of a job after its handler.
 
 The native queue has the lock of each job until it is decided, and hands all others back at the end.
 
@@ -99,7 +99,7 @@ class JobRunner(Runner[Job]):
             await self._rescue()
 
     async def _rescue(self) -> None:
-        """Write the dead letters of jobs that were locked ahead with their last delivery."""
+        """Write the dead-letter records of jobs that were locked ahead with their last delivery."""
         while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
             await self._give_up_untried(job)
 
@@ -139,7 +139,7 @@ class JobRunner(Runner[Job]):
         return False
 
     def finish(self, job: Job) -> bool:
-        """Accept a job, unless its handler has decided. Returns `False` if a rejected job needs its dead letter."""
+        """Accept a job, unless its handler has decided. Returns `False` if a rejected job must be dead-lettered."""
         if job.decided:
             self._note_decision(job)
             return not job._awaits_letter
@@ -147,7 +147,7 @@ class JobRunner(Runner[Job]):
         return True
 
     async def give_up(self, job: Job, error: Exception | None, _tries: int) -> None:
-        """Write the dead letter of a job, or reject it if there is no topic for that."""
+        """Write the dead-letter record of a job, or reject it if there is no topic for that."""
         if job.decided and not job._awaits_letter:
             self._note_decision(job)
             return

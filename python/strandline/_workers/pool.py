@@ -35,13 +35,6 @@ SLICE = 0.02
 IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
 
 
-class Worked(NamedTuple):
-    """How many messages are done, and how many failed to the end or were rejected. A released job is neither."""
-
-    done: int
-    failed: int
-
-
 class Rules(NamedTuple):
     """How a pool works."""
 

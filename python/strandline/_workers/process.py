@@ -24,9 +24,8 @@ if TYPE_CHECKING:
     from typing import Literal, TypeAlias
 
     from strandline._strandline import Consumer
-    from strandline._workers.pool import Worked
     from strandline.scan import Progress
-    from strandline.types import CommittedOffset
+    from strandline.types import CommittedOffset, Worked
 
     _Order: TypeAlias = Literal["key", "partition", "none"]
     _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
@@ -279,7 +278,7 @@ class Processor(Runner[Message]):
         return True
 
     async def give_up(self, message: Message, error: Exception, tries: int) -> None:
-        """Write the dead letter of a message, or raise the error if there is no topic for it."""
+        """Write the dead-letter record of a message, or raise the error if there is no topic for it."""
         if self.dead_letters is None:
             raise error
         await self.dead_letters.write(message, self.group_id or "", tries, error)

@@ -11,8 +11,9 @@ from strandline._progress import counted
 from strandline._strandline import _at_exit
 from strandline._workers.control import Supervisor, _Termination, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
-from strandline._workers.pool import Tasks, Threads, Worked
+from strandline._workers.pool import Tasks, Threads
 from strandline._workers.schedule import M
+from strandline.types import Worked
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

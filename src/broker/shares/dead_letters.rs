@@ -86,14 +86,14 @@ impl SharePartitions {
                     count = ((after - next) / 2).max(1);
                     if is_too_large {
                         let (group, partition) = (&led.key.group_id, led.partition.id());
-                        tracing::warn!(group, %partition, offset = next, topic = name, "a dead letter lacks the key and value of its record: they exceed max.message.bytes");
+                        tracing::warn!(group, %partition, offset = next, topic = name, "a dead-letter record lacks the key and value of the original: they exceed max.message.bytes");
                     }
                     continue;
                 }
                 Err(obstacle) => {
                     if reported.as_ref() != Some(&obstacle) {
                         let (group, partition) = (&led.key.group_id, led.partition.id());
-                        tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead letter waits");
+                        tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record waits");
                     }
                     reported = Some(obstacle);
                 }

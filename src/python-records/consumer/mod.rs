@@ -49,7 +49,7 @@ use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
 use shared::{Most, Shared};
 
-pub use shared::{found_offset, found_time, wanted_times};
+pub use shared::{found_offset, found_time, wanted_times, with_start};
 
 /// Reads topics, alone or with the other members of a group.
 ///
@@ -57,7 +57,7 @@ pub use shared::{found_offset, found_time, wanted_times};
 /// "flights")`. With a `group_id` the consumer shares the topics' partitions with the group, and commits the offsets of
 /// finished messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
 /// partitions of the topics. It starts at the end of the log unless there is a committed offset or
-/// `auto_offset_reset="earliest"`.
+/// `start="earliest"`.
 ///
 /// Iteration waits for messages without limit, unless `stop_at_end` is set. Only one thread may use a consumer at a
 /// time, except that any thread or signal handler may call `close()`. Methods that seek, pause or return a position raise
@@ -67,7 +67,7 @@ pub use shared::{found_offset, found_time, wanted_times};
 /// ----------
 /// bootstrap_servers : str or list of str
 ///     Addresses of brokers, as in `connect`.
-/// *topics, group_id, stop_at_end, config, **configs
+/// *topics, group_id, start, stop_at_end, config, **configs
 ///     As in `Cluster.consumer`.
 ///
 /// Examples
@@ -77,7 +77,7 @@ pub use shared::{found_offset, found_time, wanted_times};
 /// ...     for number in range(3):
 /// ...         _ = producer.send("numbers", str(number))
 /// ...     producer.flush()
-/// ...     with cluster.consumer("numbers", group_id="sum", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+/// ...     with cluster.consumer("numbers", group_id="sum", start="earliest", stop_at_end=True) as consumer:
 /// ...         print(sum(int(message.value) for message in consumer))
 /// 3
 #[pyclass(frozen, module = "strandline")]
@@ -94,7 +94,7 @@ pub struct Consumer(Shared);
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers, *topics, group_id, stop_at_end, config, **configs
+/// bootstrap_servers, *topics, group_id, start, stop_at_end, config, **configs
 ///     As in `Consumer`.
 ///
 /// Examples
@@ -104,7 +104,7 @@ pub struct Consumer(Shared);
 /// >>> async def main():
 /// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
 /// ...         await asyncio.gather(*[producer.send("numbers", str(number)) for number in range(3)])
-/// ...         consumer = cluster.async_consumer("numbers", group_id="sum", auto_offset_reset="earliest", stop_at_end=True)
+/// ...         consumer = cluster.async_consumer("numbers", group_id="sum", start="earliest", stop_at_end=True)
 /// ...         async with consumer:
 /// ...             return sum([int(message.value) async for message in consumer])
 /// >>> asyncio.run(main())
@@ -266,7 +266,7 @@ faces! {
         /// dict of TopicPartition to CommittedOffset
         ///     Partitions without a committed offset are left out.
         #[pyo3(signature = (partitions=None))]
-        fn committed(&self, py, partitions: Option<Partitions>) -> Call {
+        fn committed_offsets(&self, py, partitions: Option<Partitions>) -> Call {
             let (inner, names) = (self.inner()?.clone(), partitions.map(types::names));
             let asking = async move {
                 let asking = {
@@ -286,7 +286,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn beginning_offsets(&self, py, partitions: Partitions) -> Call {
+        fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
@@ -295,8 +295,24 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn end_offsets(&self, py, partitions: Partitions) -> Call {
+        fn latest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
+        }
+
+        /// Another name for `committed_offsets`.
+        #[pyo3(signature = (partitions=None))]
+        fn committed(&self, py, partitions: Option<Partitions>) -> Call {
+            self.committed_offsets(py, partitions)
+        }
+
+        /// Another name for `earliest_offsets`.
+        fn beginning_offsets(&self, py, partitions: Partitions) -> Call {
+            self.earliest_offsets(py, partitions)
+        }
+
+        /// Another name for `latest_offsets`.
+        fn end_offsets(&self, py, partitions: Partitions) -> Call {
+            self.latest_offsets(py, partitions)
         }
 
         /// Find the first record at or after a time, by partition.
@@ -494,17 +510,20 @@ faces! {
     }
     Consumer {
         #[new]
-        #[pyo3(signature = (bootstrap_servers=None, *topics, group_id=None, stop_at_end=false, config=None, **configs))]
+        #[pyo3(signature = (bootstrap_servers=None, *topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
+        #[allow(clippy::too_many_arguments)]
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
             topics: kinds::Topics,
             group_id: Option<&str>,
+            #[pyo3(from_py_with = arg::start)] start: Option<String>,
             stop_at_end: bool,
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Consumer> {
-            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
+            let configs = with_start(py, start, configs)?;
+            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             Consumer::make(py, &source, wanted)
         }
@@ -561,17 +580,20 @@ faces! {
     }
     AsyncConsumer {
         #[new]
-        #[pyo3(signature = (bootstrap_servers=None, *topics, group_id=None, stop_at_end=false, config=None, **configs))]
+        #[pyo3(signature = (bootstrap_servers=None, *topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
+        #[allow(clippy::too_many_arguments)]
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
             topics: kinds::Topics,
             group_id: Option<&str>,
+            #[pyo3(from_py_with = arg::start)] start: Option<String>,
             stop_at_end: bool,
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncConsumer> {
-            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
+            let configs = with_start(py, start, configs)?;
+            let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             AsyncConsumer::make(py, &source, wanted)
         }

@@ -229,7 +229,7 @@ impl Consumer {
     /// ...     with cluster.producer() as producer:
     /// ...         for number in range(6):
     /// ...             _ = producer.send("numbers", str(number), key=str(number % 2))
-    /// ...     options = {"group_id": "sum", "auto_offset_reset": "earliest", "stop_at_end": True}
+    /// ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
     /// ...     with cluster.consumer("numbers", **options) as consumer:
     /// ...         consumer.process(lambda message: seen.append(int(message.value)), workers=4)
     /// Worked(done=6, failed=0)

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use pyo3::types::{PyDict, PyString};
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, ListedOffset};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::types::{Commit, Named};
-use strandline_python_runtime::{Home, convert, errors, types};
+use strandline_python_runtime::{Home, convert, errors, spelling, types};
 
 use crate::consumer::inner::{Callbacks, Ends, Inner};
 use crate::message::Message;
@@ -111,6 +111,22 @@ impl Drop for Shared {
             runtime::close_behind(inner.clone(), CLOSE);
         }
     }
+}
+
+/// Returns the keywords of a consumer, with the argument `start` under Kafka's name.
+pub fn with_start<'py>(
+    py: Python<'py>,
+    start: Option<String>,
+    keywords: Option<&Bound<'py, PyDict>>,
+) -> PyResult<Bound<'py, PyDict>> {
+    let keywords = keywords.map_or_else(|| Ok(PyDict::new(py)), PyDictMethods::copy)?;
+    let Some(start) = start else { return Ok(keywords) };
+    for name in ["auto_offset_reset", "auto.offset.reset"] {
+        let given = keywords.get_item(name)?.filter(|value| !value.is_none());
+        spelling::one_of(("start", Some(())), (name, given.map(drop)))?;
+    }
+    keywords.set_item("auto_offset_reset", start)?;
+    Ok(keywords)
 }
 
 /// Returns the largest number of messages that `poll` may return.

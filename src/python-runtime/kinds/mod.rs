@@ -3,7 +3,7 @@
 //! | kind | what it takes |
 //! |---|---|
 //! | duration | seconds, a `timedelta`, or text such as "5s", "1min" or "2 hours" |
-//! | size | bytes, or text such as "2GiB" |
+//! | size | bytes, or text such as "2GiB" or "2G" |
 //! | path | `str` or `os.PathLike`; `~` is the home folder |
 //! | topics | a name or a `Topic`, or a list of those |
 //! | partitions | a `TopicPartition` or a pair, or a list of those; in a known topic, a number or a list of numbers |
@@ -131,6 +131,29 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
         }
         _ => Ok(folder),
     }
+}
+
+/// Returns the data dir or the object store that `open_log` reads.
+pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    let folder = path(name, value)?;
+    // The URL of a store may have a port too.
+    let is_broker = |text: &str| {
+        let protocol = text.split_once("://").map(|(protocol, _)| protocol.trim().to_ascii_uppercase());
+        is_address(text) && protocol.is_none_or(|it| it == "KAFKA" || it.ends_with("PLAINTEXT") || it.ends_with("SSL"))
+    };
+    match folder.to_str() {
+        Some(text) if text.split(',').all(is_broker) && !folder.exists() => Err(PyValueError::new_err(format!(
+            "{name} is '{text}', which is an address: it must be the folder of a stopped broker, a snapshot, or the URL \
+             of an object store. To reach running brokers, write strandline.connect('{text}')"
+        ))),
+        _ => Ok(folder),
+    }
+}
+
+/// Returns the end of the log at which a consumer or a queue begins.
+pub fn log_end(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    let text = value.extract::<String>().ok().filter(|text| text == "earliest" || text == "latest");
+    text.ok_or_else(|| refused(name, value, "'earliest' or 'latest'"))
 }
 
 /// Returns whether text has the form `[PROTOCOL://]HOST:PORT`. A port has at least three digits, unlike the end of "run:1" or

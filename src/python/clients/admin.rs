@@ -13,7 +13,7 @@ use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, Step};
 use strandline_python_runtime::types::{Commit, Named, Partitions};
-use strandline_python_runtime::{Home, arg, convert, types};
+use strandline_python_runtime::{Home, arg, convert, either, spelling, types};
 use strandline_python_source::settings::Config;
 use strandline_python_source::{Reduced, Source, reduced};
 
@@ -36,7 +36,7 @@ use crate::clients::new_topics::create_topics;
 /// >>> from strandline import Cluster
 /// >>> with Cluster() as cluster:
 /// ...     admin = cluster.admin()
-/// ...     _ = admin.create_topic("flights", partitions=4, retention_ms=60_000)
+/// ...     _ = admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
 /// ...     admin.describe_configs(topic="flights")["retention.ms"].value
 /// '60000'
 #[pyclass(frozen, module = "strandline")]
@@ -59,7 +59,7 @@ pub(crate) struct Admin(pub(crate) AdminState);
 /// >>> from strandline import Cluster
 /// >>> async def main():
 /// ...     async with Cluster() as cluster, cluster.async_admin() as admin:
-/// ...         _ = await admin.create_topic("flights", partitions=4, retention_ms=60_000)
+/// ...         _ = await admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
 /// ...         configs = await admin.describe_configs(topic="flights")
 /// ...         return configs["retention.ms"].value
 /// >>> asyncio.run(main())
@@ -101,21 +101,25 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// name, partitions, replication_factor, config, exist_ok, **configs
+        /// name, num_partitions, replication_factor, config, exist_ok, partitions, **configs
         ///     As in `Cluster.create_topic`.
-        #[pyo3(signature = (name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs))]
+        #[pyo3(signature = (
+            name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs
+        ))]
         fn create_topic(
             &self,
             py,
             #[pyo3(from_py_with = arg::topic_name)] name: String,
-            partitions: i32,
+            num_partitions: Option<i32>,
             replication_factor: Option<i16>,
             config: Option<Config<'_>>,
             exist_ok: bool,
+            partitions: Option<i32>,
             **configs,
         ) -> Call {
             let configs = convert::configs(config.as_deref(), configs)?;
-            create_topics(self.source()?, [(name, partitions)], replication_factor, configs, exist_ok, true)
+            let topics = [(name, either!(num_partitions, partitions)?.unwrap_or(1))];
+            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)
         }
 
         /// Create topics and return them.
@@ -200,14 +204,24 @@ faces! {
         /// Parameters
         /// ----------
         /// topic : str or Topic
-        /// total : int
+        /// num_partitions : int
         ///     The new number of partitions.
+        /// total : int, optional
+        ///     Another name for `num_partitions`.
         ///
         /// Raises
         /// ------
         /// InvalidPartitionsError
         ///     If the topic already has as many partitions.
-        fn create_partitions(&self, py, #[pyo3(from_py_with = arg::topic)] topic: String, total: i32) -> Call {
+        #[pyo3(signature = (topic, num_partitions=None, *, total=None))]
+        fn create_partitions(
+            &self,
+            py,
+            #[pyo3(from_py_with = arg::topic)] topic: String,
+            num_partitions: Option<i32>,
+            total: Option<i32>,
+        ) -> Call {
+            let total = either!(required num_partitions, total)?;
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)], false).await) }, nothing))
         }
@@ -216,26 +230,29 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, group, broker, all_brokers : str, str, int or bool
+        /// topic, group_id, broker, all_brokers : str, str, int or bool
         ///     One of them: a topic's name, a group's id, a broker's node id, or `True` for the defaults of all brokers.
         /// documentation : bool, default False
         ///     Whether to include the broker's description of each config.
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Returns
         /// -------
         /// dict of str to ConfigEntry
         ///     By Kafka's names, such as `retention.ms`.
-        #[pyo3(signature = (*, topic=None, broker=None, all_brokers=false, documentation=false, group=None))]
+        #[pyo3(signature = (*, topic=None, group_id=None, broker=None, all_brokers=false, documentation=false, group=None))]
         fn describe_configs(
             &self,
             py,
             #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+            group_id: Option<String>,
             broker: Option<NodeId>,
             all_brokers: bool,
             documentation: bool,
             group: Option<String>,
         ) -> Call {
-            let resource = [convert::config_resource(topic, group, broker, all_brokers)?];
+            let resource = [convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?];
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.describe_configs(&resource, documentation).await) }, |py, found| {
                 let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
@@ -247,7 +264,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, group, broker, all_brokers
+        /// topic, group_id, broker, all_brokers
         ///     One of them, as in `describe_configs`.
         /// set : dict, optional
         ///     The new values, by Kafka's names.
@@ -255,31 +272,38 @@ faces! {
         ///     The configs to reset to their defaults.
         /// append, subtract : dict, optional
         ///     Values to add to, or to remove from, configs that are lists.
-        /// validate_only : bool, default False
+        /// dry_run : bool, default False
         ///     Whether the broker only checks the change.
+        /// validate_only : bool, optional
+        ///     Another name for `dry_run`.
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Raises
         /// ------
         /// InvalidConfigError
         ///     If a key is unknown or a value is invalid.
         #[pyo3(signature = (
-            *, topic=None, broker=None, all_brokers=false, set=None, delete=None, append=None, subtract=None,
-            validate_only=false, group=None
+            *, topic=None, group_id=None, broker=None, all_brokers=false, set=None, delete=None, append=None,
+            subtract=None, dry_run=None, validate_only=None, group=None
         ))]
         fn alter_configs(
             &self,
             py,
             #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+            group_id: Option<String>,
             broker: Option<NodeId>,
             all_brokers: bool,
             #[pyo3(from_py_with = arg::set)] set: Option<Config<'_>>,
             #[pyo3(from_py_with = arg::delete)] delete: Option<Vec<String>>,
             #[pyo3(from_py_with = arg::append)] append: Option<Config<'_>>,
             #[pyo3(from_py_with = arg::subtract)] subtract: Option<Config<'_>>,
-            validate_only: bool,
+            dry_run: Option<bool>,
+            validate_only: Option<bool>,
             group: Option<String>,
         ) -> Call {
-            let resource = convert::config_resource(topic, group, broker, all_brokers)?;
+            let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
+            let resource = convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?;
             let with = |dict: Option<Config<'_>>, change: fn(String, String) -> Alteration| -> PyResult<Vec<_>> {
                 let pairs = convert::configs(dict.as_deref(), None)?;
                 Ok(pairs.into_iter().map(|(name, value)| change(name, value)).collect())
@@ -289,7 +313,7 @@ faces! {
             changes.extend(with(append, Alteration::Append)?);
             changes.extend(with(subtract, Alteration::Subtract)?);
             let admin = self.source()?.asker()?;
-            let altering = async move { done(admin.alter_configs(&[(resource, changes)], validate_only).await) };
+            let altering = async move { done(admin.alter_configs(&[(resource, changes)], dry_run).await) };
             Ok(Call::new(altering, nothing))
         }
 
@@ -403,39 +427,55 @@ faces! {
             }))
         }
 
-        /// List the offsets that a group has committed.
+        /// Return the offsets that a group has committed.
         ///
         /// Parameters
         /// ----------
-        /// group : str
+        /// group_id : str
         /// partitions : list of TopicPartition, optional
         ///     By default all.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to CommittedOffset
-        #[pyo3(signature = (group, partitions=None))]
-        fn list_offsets(&self, py, group: String, partitions: Option<Partitions>) -> Call {
+        #[pyo3(signature = (group_id, partitions=None))]
+        fn committed_offsets(&self, py, group_id: String, partitions: Option<Partitions>) -> Call {
             let partitions = partitions.map(types::names);
             let admin = self.source()?.asker()?;
-            let asking = async move { admin.group_offsets(&group, partitions.as_deref()).await };
+            let asking = async move { admin.group_offsets(&group_id, partitions.as_deref()).await };
             Ok(Call::new(asking, |py, found| {
                 Ok(types::by_partition(py, &found, |committed| types::committed(py, committed))?.into_any().unbind())
             }))
+        }
+
+        /// Another name for `committed_offsets`.
+        #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
+        fn list_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
+            self.committed_offsets(py, either!(required group_id, group)?, partitions)
         }
 
         /// Set the committed offsets of a group, which must have no members.
         ///
         /// Parameters
         /// ----------
-        /// group : str
+        /// group_id : str
         /// offsets : dict of TopicPartition to int or CommittedOffset
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Raises
         /// ------
         /// UnknownMemberIdError
         ///     If the group has members.
-        fn alter_offsets(&self, py, group: String, offsets: HashMap<Named, Commit>) -> Call {
+        #[pyo3(signature = (group_id=None, offsets=None, *, group=None))]
+        fn alter_offsets(
+            &self,
+            py,
+            group_id: Option<String>,
+            offsets: Option<HashMap<Named, Commit>>,
+            group: Option<String>,
+        ) -> Call {
+            let (group, offsets) = (either!(required group_id, group)?, spelling::required("offsets", offsets)?);
             let offsets = offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect();
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.alter_group_offsets(&group, &offsets).await }, nothing))
@@ -445,15 +485,19 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// group : str
+        /// group_id : str
         /// partitions : list of TopicPartition
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Raises
         /// ------
         /// GroupSubscribedToTopicError
         ///     If a member is subscribed to one of their topics.
-        fn delete_offsets(&self, py, group: String, partitions: Partitions) -> Call {
-            let partitions = types::names(partitions);
+        #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
+        fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
+            let group = either!(required group_id, group)?;
+            let partitions = types::names(spelling::required("partitions", partitions)?);
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_group_offsets(&group, &partitions).await) }, nothing))
         }

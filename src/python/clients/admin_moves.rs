@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
@@ -13,7 +12,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::types::Named;
-use strandline_python_runtime::{arg, convert, errors, types};
+use strandline_python_runtime::{arg, convert, either, errors, kinds, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
@@ -35,11 +34,16 @@ impl Moving {
         if let Some(rate) = throttle.filter(|rate| *rate < 1) {
             return Err(errors::invalid(format!("throttle is {rate}: it must be at least 1 byte per second, or None")));
         }
-        if progress.is_some_and(|progress| !progress.is_callable()) {
-            return Err(PyTypeError::new_err("progress must be a function that takes a MoveProgress, such as print"));
-        }
+        let callback = match progress.map(|progress| (progress, progress.extract::<bool>().ok())) {
+            None | Some((_, Some(false))) => None,
+            Some((progress, Some(true))) => Some(names::progress::of_moves.call(progress.py(), ())?),
+            Some((progress, None)) if progress.is_callable() => Some(progress.clone()),
+            Some((progress, None)) => {
+                return Err(kinds::refused("progress", progress, "True, or a function that takes a MoveProgress"));
+            }
+        };
         let options = MoveOptions { dry_run, throttle: throttle.map(i64::unsigned_abs), ..MoveOptions::default() };
-        let callback = progress.map(|progress| Arc::new(progress.clone().unbind()));
+        let callback = callback.map(|callback| Arc::new(callback.unbind()));
         Ok(Moving { options, within: convert::timeout(timeout)?, callback })
     }
 
@@ -119,8 +123,9 @@ faces! {
         ///     The limit for moves at each broker, in bytes per second. It is removed at the end.
         /// timeout : float, str or timedelta, optional
         ///     In seconds; by default there is no limit.
-        /// progress : callable, optional
-        ///     Gets a `MoveProgress` whenever that changes, on another thread. An exception interrupts the call.
+        /// progress : bool or callable, optional
+        ///     `True` shows tqdm's bar. A function gets a `MoveProgress` whenever that changes, on another thread; an
+        ///     exception in it interrupts the call.
         ///
         /// Returns
         /// -------
@@ -135,7 +140,7 @@ faces! {
         /// --------
         /// >>> import strandline as sl
         /// >>> with sl.Cluster(brokers=2) as cluster:
-        /// ...     topic = cluster.create_topic("flights", partitions=6)
+        /// ...     topic = cluster.create_topic("flights", num_partitions=6)
         /// ...     broker = cluster.add_broker()
         /// ...     plan = cluster.admin().balance()
         /// >>> len(plan.moves), plan.after[2].replicas
@@ -268,7 +273,10 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// node : int
+        /// broker : int
+        ///     Its node id.
+        /// node : int, optional
+        ///     Another name for `broker`.
         ///
         /// Raises
         /// ------
@@ -276,7 +284,9 @@ faces! {
         ///     If the node runs, has replicas, or is a voter.
         /// BrokerIdNotRegisteredError
         ///     If there is no such node.
-        fn unregister(&self, py, node: NodeId) -> Call {
+        #[pyo3(signature = (broker=None, *, node=None))]
+        fn unregister(&self, py, broker: Option<NodeId>, node: Option<NodeId>) -> Call {
+            let node = either!(required broker, node)?;
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.unregister(node).await }, nothing))
         }

@@ -1,4 +1,4 @@
-//! The calls of the admin client about queues: their jobs, and their dead letters.
+//! The calls of the admin client about queues: their jobs, and their dead-letter records.
 
 use pyo3::prelude::*;
 use strandline_client::consumer::Consumer;
@@ -7,7 +7,7 @@ use strandline_client::queue::redrive;
 use strandline_config::Scope;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces};
-use strandline_python_runtime::{arg, errors, types};
+use strandline_python_runtime::{arg, either, errors, spelling, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 
@@ -18,7 +18,9 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// group : str
+        /// group_id : str
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Returns
         /// -------
@@ -28,7 +30,9 @@ faces! {
         /// ------
         /// GroupIdNotFoundError
         ///     If there is no such share group.
-        fn count_jobs(&self, py, group: String) -> Call {
+        #[pyo3(signature = (group_id=None, *, group=None))]
+        fn count_jobs(&self, py, group_id: Option<String>, group: Option<String>) -> Call {
+            let group = either!(required group_id, group)?;
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
                 let result = types::by_partition(py, &found, |jobs| {
@@ -38,22 +42,33 @@ faces! {
             }))
         }
 
-        /// Send the dead letters of a group back to the partitions that they came from.
+        /// Send the dead-letter records of a group back to the partitions that they came from.
         ///
-        /// Each letter is sent once: the consumer group `GROUP.redrive` stores how far this has come. The letters stay in
+        /// Each record is sent once: the consumer group `GROUP.redrive` stores how far this has come. The records stay in
         /// their topic. All groups that read the original topic get the records again.
         ///
         /// Parameters
         /// ----------
-        /// group : str
+        /// group_id : str
         ///     The group that gave the records up.
         /// dead_letter : str
-        ///     The topic with the letters.
+        ///     The dead-letter topic.
+        /// group : str, optional
+        ///     Another name for `group_id`.
         ///
         /// Returns
         /// -------
         /// Redriven
-        fn redrive(&self, py, group: String, #[pyo3(from_py_with = arg::dead_letter)] dead_letter: String) -> Call {
+        #[pyo3(signature = (group_id=None, dead_letter=None, *, group=None))]
+        fn redrive(
+            &self,
+            py,
+            group_id: Option<String>,
+            #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+            group: Option<String>,
+        ) -> Call {
+            let group = either!(required group_id, group)?;
+            let dead_letter = spelling::required("dead_letter", dead_letter)?;
             let (source, id) = (self.source()?, redrive::progress_group(&group));
             let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, Scope::Consumer, None, None, &own)?;

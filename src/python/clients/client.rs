@@ -44,7 +44,7 @@ pub(crate) struct Client {
 /// bootstrap_servers : str or list of str, optional
 ///     Addresses of brokers: `"host:port"`, several joined by commas or in a list. By default those in `config`.
 /// schema_registry : str, list of str or dict, optional
-///     The URL of the schema registry for `scan(value="schema")` and its relatives, as in
+///     The URL of the schema registry for `scan(value_format="schema")` and its relatives, as in
 ///     `"https://user:password@registry:8081"`; or a dict with the keys of Confluent's clients: `url`,
 ///     `basic.auth.user.info`, `bearer.auth.token`, `ssl.ca.location`, ... Without `ssl` keys of its own, it has those of
 ///     the Kafka client. By default the `schema.registry.url` in `config`.
@@ -71,7 +71,7 @@ pub(crate) struct Client {
 /// >>> import strandline as sl
 /// >>> with sl.Cluster() as cluster:
 /// ...     with sl.connect(cluster.bootstrap_servers, client_id="tour") as client:
-/// ...         client.create_topic("flights", partitions=2).name
+/// ...         client.create_topic("flights", num_partitions=2).name
 /// 'flights'
 #[pyfunction]
 #[pyo3(signature = (bootstrap_servers=None, *, schema_registry=None, store=None, config=None, **configs))]

@@ -92,7 +92,7 @@ pub(crate) fn transaction<'py>(py: Python<'py>, one: &TransactionDescription) ->
 
 /// Returns a `ClusterDescription`.
 pub(crate) fn cluster(py: Python<'_>, found: &ClusterDescription) -> PyResult<Py<PyAny>> {
-    let brokers = list(py, &found.brokers, |b| names::types::Broker.call(py, (b.id, &b.host, b.port, &b.rack)))?;
+    let brokers = list(py, &found.brokers, |b| names::types::BrokerInfo.call(py, (b.id, &b.host, b.port, &b.rack)))?;
     Ok(names::types::ClusterDescription.call(py, (&found.id, found.controller, brokers))?.unbind())
 }
 

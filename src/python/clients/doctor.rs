@@ -5,9 +5,9 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use strandline_admin::doctor::{Question, examine};
 use strandline_python_names as names;
-use strandline_python_runtime::arg;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::{arg, either};
 use strandline_python_source::Source;
 
 use crate::clients::admin::{Admin, AsyncAdmin};
@@ -32,20 +32,21 @@ impl Admin {
     ///
     /// Parameters
     /// ----------
-    /// topic, group : str, optional
+    /// topic, group_id, group : str, optional
     ///     As in `Client.doctor`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
-    #[pyo3(signature = (topic=None, group=None))]
+    #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
     fn doctor(
         &self,
         py: Python<'_>,
         #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+        group_id: Option<String>,
         group: Option<String>,
     ) -> PyResult<Py<PyAny>> {
-        examination(self.0.source()?, topic, group)?.wait(py)
+        examination(self.0.source()?, topic, either!(group_id, group)?)?.wait(py)
     }
 }
 
@@ -55,18 +56,19 @@ impl AsyncAdmin {
     ///
     /// Parameters
     /// ----------
-    /// topic, group : str, optional
+    /// topic, group_id, group : str, optional
     ///     As in `Client.doctor`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
-    #[pyo3(signature = (topic=None, group=None))]
+    #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
     fn doctor(
         slf: &Bound<'_, Self>,
         #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+        group_id: Option<String>,
         group: Option<String>,
     ) -> PyResult<Coroutine> {
-        Ok(examination(slf.get().0.source()?, topic, group)?.later("AsyncAdmin.doctor", slf))
+        Ok(examination(slf.get().0.source()?, topic, either!(group_id, group)?)?.later("AsyncAdmin.doctor", slf))
     }
 }

@@ -11,7 +11,7 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// name : str
-            /// partitions : int, default 1
+            /// num_partitions : int, default 1
             /// replication_factor : int, optional
             ///     By default the broker's `default.replication.factor`.
             /// config, **configs
@@ -19,6 +19,8 @@ macro_rules! creates_clients {
             ///     `config`.
             /// exist_ok : bool, default False
             ///     If the topic exists, return it as it is, whatever its partitions and configs are.
+            /// partitions : int, optional
+            ///     Another name for `num_partitions`.
             ///
             /// Raises
             /// ------
@@ -28,22 +30,21 @@ macro_rules! creates_clients {
             ///     If the name is invalid.
             /// InvalidConfigError
             ///     If a key is unknown or a value is invalid.
-            #[pyo3(signature = (
-                                name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs
-                            ))]
+            #[pyo3(signature = (name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn create_topic(
                 &self,
                 py: Python<'_>,
                 #[pyo3(from_py_with = arg::topic_name)] name: String,
-                partitions: i32,
+                num_partitions: Option<i32>,
                 replication_factor: Option<i16>,
                 config: Option<Config<'_>>,
                 exist_ok: bool,
+                partitions: Option<i32>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Py<PyAny>> {
                 let configs = convert::configs(config.as_deref(), configs)?;
-                let topics = [(name, partitions)];
+                let topics = [(name, strandline_python_runtime::either!(num_partitions, partitions)?.unwrap_or(1))];
                 new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)?.wait(py)
             }
 
@@ -54,6 +55,20 @@ macro_rules! creates_clients {
             /// name : str
             fn topic(&self, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<Topic> {
                 Ok(Topic::new(self.source()?, &name))
+            }
+
+            /// Return the names of all topics, in order.
+            ///
+            /// Parameters
+            /// ----------
+            /// internal : bool, default False
+            ///     Whether to include Kafka's internal topics.
+            #[pyo3(signature = (internal=false))]
+            fn topics(&self, py: Python<'_>, internal: bool) -> PyResult<Vec<String>> {
+                let admin = self.source()?.admin()?;
+                let found = strandline_python_runtime::wait(py, admin.list_topics(internal))?;
+                let found = found.map_err(strandline_python_runtime::errors::client)?;
+                Ok(found.iter().map(|topic| topic.name.to_string()).collect())
             }
 
             /// Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
@@ -173,10 +188,12 @@ macro_rules! creates_clients {
             ///     Without topics, call `subscribe` or `assign` before reading.
             /// group_id : str, optional
             ///     The group that shares the partitions; by default the consumer reads all of them.
+            /// start : {"earliest", "latest"}, default "latest"
+            ///     Where to begin in a partition without a committed offset. Kafka's name for it is `auto_offset_reset`.
             /// stop_at_end : bool, default False
             ///     Whether iteration ends when all messages that existed when it began have been returned.
             /// config, **configs
-            ///     Kafka's consumer keys, as keywords with underscores (`auto_offset_reset="earliest"`), or in the forms
+            ///     Kafka's consumer keys, as keywords with underscores (`enable_auto_commit=False`), or in the forms
             ///     of `connect`.
             ///
             /// Raises
@@ -185,18 +202,21 @@ macro_rules! creates_clients {
             ///     If a key is unknown or a value is invalid.
             /// UnknownTopicOrPartitionError
             ///     If a topic does not exist, and `stop_at_end` is set without a `group_id`.
-            #[pyo3(signature = (*topics, group_id=None, stop_at_end=false, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
+            #[allow(clippy::too_many_arguments)]
             fn consumer(
                 &self,
                 py: Python<'_>,
                 topics: Topics,
                 group_id: Option<&str>,
+                #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 stop_at_end: bool,
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Consumer> {
                 let (topics, config) = (topics.0, config.as_deref());
-                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: configs };
+                let configs = strandline_python_records::consumer::with_start(py, start, configs)?;
+                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: Some(&configs) };
                 Consumer::make(py, self.source()?, wanted)
             }
 
@@ -210,13 +230,14 @@ macro_rules! creates_clients {
             /// acknowledgement : {"explicit", "implicit"}, default "implicit"
             ///     What finishes a job of a loop. With `"explicit"`, only `job.accept()` or the end of `with job:` does, and
             ///     the loop raises `InvalidRequestError` if its last job is undecided. With `"implicit"`, the next turn,
-            ///     `break` and `return` accept the job too, even if its work is not done. `run` is the same with both.
+            ///     `break` and `return` accept the job too, even if its work is not done. `process` is the same with both.
+            /// start : {"earliest", "latest"}, optional
+            ///     Where the group begins. It becomes a config of the group. By default the group keeps its own, and a
+            ///     group without one begins at the earliest message.
             /// auto_offset_reset : str, optional
-            ///     Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
-            ///     the last hour. It becomes a config of the group. By default the group keeps its own, and a group
-            ///     without one begins at the earliest message.
+            ///     Kafka's name for `start`. It also takes `"by_duration:PT1H"` for the messages of the last hour.
             /// idle_timeout : float, str or timedelta, optional
-            ///     Loops and `run` end if no message arrives for this many seconds. By default they wait for ever.
+            ///     Loops and `process` end if no message arrives for this many seconds. By default they wait for ever.
             /// config, **configs
             ///     Keys that all clients have, as in `connect`.
             ///
@@ -224,7 +245,7 @@ macro_rules! creates_clients {
             /// ------
             /// InvalidConfigError
             ///     If a key is unknown or a value is invalid.
-            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn queue<'py>(
                 &self,
@@ -232,12 +253,13 @@ macro_rules! creates_clients {
                 topics: Topics,
                 group_id: &str,
                 acknowledgement: &str,
+                #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 auto_offset_reset: Option<String>,
                 #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let start = auto_offset_reset;
+                let start = strandline_python_runtime::either!(start, auto_offset_reset)?;
                 let wanted = queue::QueueSpec {
                     topics: topics.0,
                     group_id,
@@ -254,9 +276,9 @@ macro_rules! creates_clients {
             ///
             /// Parameters
             /// ----------
-            /// *topics, group_id, acknowledgement, auto_offset_reset, idle_timeout, config, **configs
+            /// *topics, group_id, acknowledgement, start, auto_offset_reset, idle_timeout, config, **configs
             ///     As in `queue`.
-            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn async_queue<'py>(
                 &self,
@@ -264,12 +286,13 @@ macro_rules! creates_clients {
                 topics: Topics,
                 group_id: &str,
                 acknowledgement: &str,
+                #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 auto_offset_reset: Option<String>,
                 #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let start = auto_offset_reset;
+                let start = strandline_python_runtime::either!(start, auto_offset_reset)?;
                 let wanted = queue::QueueSpec {
                     topics: topics.0,
                     group_id,
@@ -341,20 +364,23 @@ macro_rules! creates_clients {
             ///
             /// Parameters
             /// ----------
-            /// *topics, group_id, stop_at_end, config, **configs
+            /// *topics, group_id, start, stop_at_end, config, **configs
             ///     As in `consumer`.
-            #[pyo3(signature = (*topics, group_id=None, stop_at_end=false, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
+            #[allow(clippy::too_many_arguments)]
             fn async_consumer(
                 &self,
                 py: Python<'_>,
                 topics: Topics,
                 group_id: Option<&str>,
+                #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 stop_at_end: bool,
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<AsyncConsumer> {
                 let (topics, config) = (topics.0, config.as_deref());
-                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: configs };
+                let configs = strandline_python_records::consumer::with_start(py, start, configs)?;
+                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: Some(&configs) };
                 AsyncConsumer::make(py, self.source()?, wanted)
             }
 
@@ -367,8 +393,10 @@ macro_rules! creates_clients {
             /// ----------
             /// topic : str or Topic, optional
             ///     Also check this topic: whether it exists, has records, and has an open transaction.
-            /// group : str, optional
+            /// group_id : str, optional
             ///     Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
+            /// group : str, optional
+            ///     Another name for `group_id`.
             ///
             /// Returns
             /// -------
@@ -382,13 +410,15 @@ macro_rules! creates_clients {
             /// ...     _ = cluster.create_topic("flights")
             /// ...     cluster.doctor(topic="flihgts").findings[0].text
             /// 'Topic flihgts does not exist: did you mean flights?'
-            #[pyo3(signature = (topic=None, group=None))]
+            #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
             fn doctor(
                 &self,
                 py: Python<'_>,
                 #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+                group_id: Option<String>,
                 group: Option<String>,
             ) -> PyResult<Py<PyAny>> {
+                let group = strandline_python_runtime::either!(group_id, group)?;
                 doctor::examination(self.source()?, topic, group)?.wait(py)
             }
 

@@ -18,7 +18,7 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, convert, errors, types};
+use strandline_python_runtime::{Home, arg, convert, either, errors, types};
 use strandline_python_source::{Reduced, Source, reduced};
 use strandline_python_tables::origin::Origin;
 use strandline_python_tables::scan::ScanArguments;
@@ -38,7 +38,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 ///
 /// >>> from strandline import Cluster
 /// >>> with Cluster() as cluster:
-/// ...     cluster.create_topic("flights", partitions=4)
+/// ...     cluster.create_topic("flights", num_partitions=4)
 /// Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Topic {
@@ -172,8 +172,14 @@ impl Topic {
 
     /// The number of partitions.
     #[getter]
-    fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
+    fn num_partitions(&self, py: Python<'_>) -> PyResult<usize> {
         Ok(self.view(py)?.partitions.len())
+    }
+
+    /// Another name for `num_partitions`.
+    #[getter]
+    fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
+        self.num_partitions(py)
     }
 
     /// The number of replicas of its partitions.
@@ -300,7 +306,7 @@ impl Topic {
     /// start : like `start` in `scan`, default "latest"
     ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
     ///     or after it, and all that follow.
-    /// partitions, columns, headers, key, value, schema, binary, errors, isolation, tombstones, strict
+    /// partitions, columns, headers, key_format, value_format, schema, binary, errors, isolation_level, tombstones, strict
     ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
     ///     in an empty topic, from the first batch.
     /// batch_rows : int, default 65536
@@ -317,6 +323,8 @@ impl Topic {
     ///     Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
     ///     them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
     ///     by default, they belong to another member already.
+    /// key, value, isolation : str, optional
+    ///     Other names for `key_format`, `value_format` and `isolation_level`.
     ///
     /// Raises
     /// ------
@@ -333,7 +341,7 @@ impl Topic {
     /// >>> from strandline import Cluster
     /// >>> with Cluster() as cluster, cluster.producer() as producer:
     /// ...     topic = cluster.create_topic("flights")
-    /// ...     with topic.stream(key="utf8", columns=["offset", "key"], max_wait=0) as stream:
+    /// ...     with topic.stream(key_format="text", columns=["offset", "key"], max_wait=0) as stream:
     /// ...         for carrier in ("UA", "AA"):
     /// ...             _ = producer.send("flights", key=carrier).result()
     /// ...             print(next(stream).to_pylist())
@@ -341,13 +349,14 @@ impl Topic {
     /// [{'offset': 1, 'key': 'AA'}]
     #[pyo3(
         signature = (
-            start=None, *, partitions=None, columns=None, headers=true, key="binary", value="binary", schema=None, binary="auto",
-            errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation="read_committed",
-            tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None
+            start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
+            binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation_level=None,
+            tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None, key=None, value=None, isolation=None
         ),
-        text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key='binary', value='binary', \
-            schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, commit=True, \
-            isolation='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
+        text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
+            value_format='binary', schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, \
+            commit=True, isolation_level='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, \
+            on_lost=None, key=None, value=None, isolation=None)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn stream<'py>(
@@ -357,8 +366,8 @@ impl Topic {
         #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
         columns: Option<&Bound<'py, PyAny>>,
         headers: bool,
-        key: &str,
-        value: &str,
+        key_format: Option<&str>,
+        value_format: Option<&str>,
         schema: Option<&Bound<'py, PyAny>>,
         binary: &str,
         errors: &str,
@@ -366,12 +375,15 @@ impl Topic {
         #[pyo3(from_py_with = arg::max_wait)] max_wait: Option<f64>,
         group_id: Option<&str>,
         commit: bool,
-        isolation: &str,
+        isolation_level: Option<&str>,
         tombstones: Option<String>,
         strict: bool,
         on_assign: Option<Bound<'py, PyAny>>,
         on_revoke: Option<Bound<'py, PyAny>>,
         on_lost: Option<Bound<'py, PyAny>>,
+        key: Option<&str>,
+        value: Option<&str>,
+        isolation: Option<&str>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (source, name) = self.parts()?;
         let (end, limit, follows) = (None, None, true);
@@ -380,14 +392,14 @@ impl Topic {
             end,
             partitions,
             columns,
-            key,
-            value,
+            key: either!(key_format, key)?.unwrap_or("binary"),
+            value: either!(value_format, value)?.unwrap_or("binary"),
             schema,
             binary,
             errors,
             batch_rows,
             limit,
-            isolation,
+            isolation: either!(isolation_level, isolation)?.unwrap_or("read_committed"),
             headers,
             read_to_end: false,
             tombstones,

@@ -9,7 +9,7 @@ use strandline_admin::quotas::QuotaEntity;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::kinds::Config;
-use strandline_python_runtime::{arg, errors, kinds};
+use strandline_python_runtime::{arg, either, errors, kinds};
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 
@@ -153,8 +153,10 @@ faces! {
         ///     `controller_mutation_rate`; for an address `connection_creation_rate`.
         /// delete : list of str, optional
         ///     The limits to remove.
-        /// validate_only : bool, default False
+        /// dry_run : bool, default False
         ///     Whether the broker only checks the change.
+        /// validate_only : bool, optional
+        ///     Another name for `dry_run`.
         ///
         /// Raises
         /// ------
@@ -171,7 +173,7 @@ faces! {
         /// ...     admin.alter_quotas(client_id="loader", set={"producer_byte_rate": 1_000_000})
         /// ...     print(admin.describe_quotas()[0].limits)
         /// {'producer_byte_rate': 1000000.0}
-        #[pyo3(signature = (*, user=None, client_id=None, ip=None, set=None, delete=None, validate_only=false))]
+        #[pyo3(signature = (*, user=None, client_id=None, ip=None, set=None, delete=None, dry_run=None, validate_only=None))]
         fn alter_quotas(
             &self,
             py,
@@ -180,8 +182,10 @@ faces! {
             ip: Option<String>,
             #[pyo3(from_py_with = arg::set)] set: Option<Config<'_>>,
             #[pyo3(from_py_with = arg::delete)] delete: Option<Vec<String>>,
-            validate_only: bool,
+            dry_run: Option<bool>,
+            validate_only: Option<bool>,
         ) -> Call {
+            let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
             let entity = QuotaEntity { user, client_id, ip };
             if entity == QuotaEntity::default() {
                 return Err(PyTypeError::new_err("name whose quota: user=NAME, client_id=ID or ip=ADDRESS"));
@@ -194,7 +198,7 @@ faces! {
             }
             limits.extend(delete.into_iter().flatten().map(|limit| (limit, None)));
             let admin = self.source()?.asker()?;
-            Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, validate_only).await }, nothing))
+            Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, dry_run).await }, nothing))
         }
     }
     plain {}

@@ -124,10 +124,10 @@ const OF_EACH: [&str; 8] = [
 /// --------
 /// >>> import strandline as sl
 /// >>> with sl.Cluster() as cluster:
-/// ...     topic = cluster.create_topic("flights", partitions=4)
+/// ...     topic = cluster.create_topic("flights", num_partitions=4)
 /// ...     with cluster.producer() as producer:
 /// ...         delivery = producer.send("flights", key="UA", value="EWR-IAH")
-/// ...     for message in cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True):
+/// ...     for message in cluster.consumer("flights", start="earliest", stop_at_end=True):
 /// ...         print(message.key, message.value)
 /// b'UA' b'EWR-IAH'
 #[pyclass(frozen, module = "strandline")]
@@ -422,7 +422,7 @@ impl Cluster {
     /// --------
     /// >>> import strandline as sl
     /// >>> with sl.Cluster() as cluster:
-    /// ...     topic = cluster.create_topic("flights", partitions=4)
+    /// ...     topic = cluster.create_topic("flights", num_partitions=4)
     /// ...     frame = cluster.metrics().to_pandas()
     /// >>> frame[(frame["name"] == "kafka_topic_partitions") & (frame["topic"] == "flights")]["value"].item()
     /// 4.0

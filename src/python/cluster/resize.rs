@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_common::ids::NodeId;
 use strandline_python_runtime::kinds::Config;
-use strandline_python_runtime::{self as runtime, arg, convert, errors};
+use strandline_python_runtime::{self as runtime, arg, convert, either, errors};
 
 use crate::clients::admin_moves::Moving;
 use crate::cluster::broker::Broker;
@@ -34,7 +34,7 @@ impl Cluster {
     /// --------
     /// >>> import strandline as sl
     /// >>> with sl.Cluster(brokers=3) as cluster:
-    /// ...     topic = cluster.create_topic("flights", partitions=4, replication_factor=3)
+    /// ...     topic = cluster.create_topic("flights", num_partitions=4, replication_factor=3)
     /// ...     print(cluster.add_broker().id)
     /// ...     plan = cluster.remove_broker(0)
     /// ...     print([broker.id for broker in cluster.brokers], len(plan.moves))
@@ -109,13 +109,18 @@ impl Cluster {
     ///
     /// Parameters
     /// ----------
-    /// id : int
+    /// broker : int
+    ///     Its node id.
+    /// id : int, optional
+    ///     Another name for `broker`.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
     ///     If no broker has this id.
-    fn broker(&self, id: NodeId) -> PyResult<Broker> {
+    #[pyo3(signature = (broker=None, *, id=None))]
+    fn broker(&self, broker: Option<NodeId>, id: Option<NodeId>) -> PyResult<Broker> {
+        let id = either!(required broker, id)?;
         let brokers = self.running()?;
         brokers.local().state(id).map_err(errors::local)?;
         Ok(Broker::new(brokers, id))

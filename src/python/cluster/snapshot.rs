@@ -134,7 +134,7 @@ impl Client {
     /// ...         delivery = producer.send("orders", key="4711", value='{"name": "Ann", "total": 20}')
     /// ...     client.snapshot(folder.name + "/orders", mask=lambda topic, key, value: (key, b"{}"))
     /// >>> with sl.Cluster(from_snapshot=folder.name + "/orders") as cluster:
-    /// ...     [(order.key, order.value) for order in cluster.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)]
+    /// ...     [(order.key, order.value) for order in cluster.consumer("orders", start="earliest", stop_at_end=True)]
     /// [(b'4711', b'{}')]
     #[pyo3(signature = (path, *, topics=None, mask=None))]
     fn snapshot(

@@ -109,7 +109,6 @@ REQUIRED: dict[str, Any] = {
     "broker": 1,
     "data": [{"a": 1}],
     "error": "REQUEST_TIMED_OUT",
-    "group": "g",
     "group_id": "g",
     "handler": print,
     "offset": 0,
@@ -118,7 +117,6 @@ REQUIRED: dict[str, Any] = {
     "timestamp": 0,
     "token": "AAAA",
     "topics": {"new": 1},
-    "total": 2,
     "user": "x",
 }
 # The optional arguments without which a function refuses a call.
@@ -126,7 +124,11 @@ NEEDED: dict[str, dict[str, Any]] = {
     "alter_configs": {"topic": "t"},
     "alter_quotas": {"user": "x"},
     "balance": {"dry_run": True},
+    "create_partitions": {"num_partitions": 2},
+    "delete_offsets": {"group_id": "g"},
     "drain": {"dry_run": True},
+    "list_offsets": {"group_id": "g"},
+    "redrive": {"group_id": "g"},
 }
 
 
@@ -211,9 +213,19 @@ def test_what_is_no_duration_is_refused(wrong: object) -> None:
 
 
 def test_sizes() -> None:
-    sizes = [5, "5", 2e9, "2GiB", "1.5 kB", "1mib", np.int64(7)]
-    assert [convert.size("it", size) for size in sizes] == [5, 5, 2 * 10**9, 2 << 30, 1500, 1 << 20, 7]
-    for wrong in ("2G", "GiB", "1GiB 1B", float("nan"), None):
+    sizes = [5, "5", 2e9, "2GiB", "1.5 kB", "1mib", np.int64(7), "1G", "512M"]
+    assert [convert.size("it", size) for size in sizes] == [
+        5,
+        5,
+        2 * 10**9,
+        2 << 30,
+        1500,
+        1 << 20,
+        7,
+        1 << 30,
+        512 << 20,
+    ]
+    for wrong in ("2X", "GiB", "1GiB 1B", float("nan"), None):
         with pytest.raises(TypeError, match=r"^it is .*: it must be a size"):
             convert.size("it", wrong)
 

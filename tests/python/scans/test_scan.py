@@ -119,11 +119,11 @@ def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.
         ({"start": "soon"}, "start is 'soon': it must be an offset"),
         ({"columns": ["offset", "size"]}, 'there is no column "size": the columns are partition, offset'),
         ({"columns": ["offset", "offset"]}, 'two columns are named "offset"'),
-        ({"key": "text"}, 'key is "text": it must be one of binary, utf8'),
+        ({"key_format": "words"}, 'key_format is "words": it must be one of binary, text'),
         ({"binary": "huge"}, "binary is \"huge\": it must be 'auto'"),
         ({"partitions": [7]}, "has no partition 7: it has 3"),
         ({"batch_rows": 0}, "batch_rows is 0"),
-        ({"isolation": "serializable"}, 'isolation is "serializable"'),
+        ({"isolation": "serializable"}, 'isolation_level is "serializable"'),
         ({"errors": "ignore"}, 'errors is "ignore"'),
     ],
 )

@@ -1,0 +1,197 @@
+"""Each concept has one preferred name, and each other spelling does the same."""
+
+import ast
+import datetime as dt
+import pickle
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow.parquet as pq
+import pytest
+
+import strandline as sl
+from strandline import types, typing
+from strandline.explore import ExplorationError
+from strandline.testing import TopicFactory
+from support import ROOT
+
+# The other names of parameters: the preferred name, and the functions in which they mean that.
+PARAMETERS = {
+    "group": ("group_id", r".*"),
+    "isolation": ("isolation_level", r"\w*Topic\..*"),
+    "key": ("key_format", r"\w*Topic\..*"),
+    "value": ("value_format", r"\w*Topic\..*"),
+    "auto_offset_reset": ("start", r".*"),
+    "partitions": ("num_partitions", r".*\.create_topic"),
+    "total": ("num_partitions", r".*"),
+    "id": ("broker", r"Cluster\..*"),
+    "node": ("broker", r".*"),
+    "validate_only": ("dry_run", r".*"),
+}
+# The other names of methods and properties.
+MEMBERS = {
+    "beginning_offsets": "earliest_offsets",
+    "end_offsets": "latest_offsets",
+    "list_offsets": "committed_offsets",
+    "committed": "committed_offsets",
+    "partitions": "num_partitions",
+}
+# An argument for each preferred name, and for the other parameters that these functions require.
+ARGUMENTS: dict[str, Any] = {
+    **dict.fromkeys(("name", "topic", "dead_letter", "group_id"), "t"),
+    **dict.fromkeys(("key_format", "value_format"), "text"),
+    "isolation_level": "read_committed",
+    "start": "earliest",
+    "num_partitions": 1,
+    "broker": 0,
+    "dry_run": True,
+}
+STUB = ast.parse((ROOT / "python" / "strandline" / "_strandline.pyi").read_text())
+CLASSES = {
+    node.name: [member for member in node.body if isinstance(member, ast.FunctionDef)]
+    for node in STUB.body
+    if isinstance(node, ast.ClassDef) and not re.match("Native|_Convert", node.name)
+}
+
+
+def aliases() -> Iterator[tuple[str, ast.FunctionDef, str, str]]:
+    """Return each parameter of the stub that has another name: its class, its function, and both names."""
+    for owner, functions in CLASSES.items():
+        for function in functions:
+            for parameter in [*function.args.args, *function.args.kwonlyargs]:
+                preferred, where = PARAMETERS.get(parameter.arg, ("", ""))
+                if re.fullmatch(where, f"{owner}.{function.name}"):
+                    yield owner, function, preferred, parameter.arg
+
+
+@pytest.fixture(scope="module")
+def owners(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """An object of each class that has such a parameter."""
+    folder = tmp_path_factory.mktemp("names")
+    with sl.Cluster(folder) as stopped, stopped.producer() as producer:
+        producer.send("t", "one")
+    with sl.Cluster() as cluster:
+        topics = {"Topic": cluster.create_topic("t"), "DataDirTopic": sl.open_log(folder).topic("t")}
+        admins = {"Admin": cluster.admin(), "AsyncAdmin": cluster.async_admin()}
+        yield {"Cluster": cluster, "_Connected": cluster, **topics, **admins}
+
+
+def test_each_other_name_in_the_stub_is_beside_the_preferred_one(owners: dict[str, Any]) -> None:
+    assert {other for *_, other in aliases()} == PARAMETERS.keys()
+    for owner, function, preferred, other in aliases():
+        assert other in [it.arg for it in function.args.kwonlyargs], (owner, function.name)
+        required = function.args.args[1 : len(function.args.args) - len(function.args.defaults)]
+        given = {it.arg: ARGUMENTS[it.arg] for it in required} | dict.fromkeys((preferred, other), ARGUMENTS[preferred])
+        if function.name.endswith("queue"):
+            given["group_id"] = "g"
+        if function.name == "alter_configs":
+            given["topic"] = "t"
+        with pytest.raises(TypeError, match=f"^{preferred} and {other} are two names"):
+            getattr(owners[owner], function.name)(**given)
+    for owner, functions in CLASSES.items():
+        names = {function.name for function in functions}
+        assert {MEMBERS[name] for name in names & MEMBERS.keys()} <= names, owner
+
+
+def test_signatures_show_only_public_types() -> None:
+    shown = {
+        node.id
+        for functions in CLASSES.values()
+        for function in functions
+        for part in filter(None, (function.args, function.returns))
+        for node in ast.walk(part)
+        if isinstance(node, ast.Name)
+    }
+    assert {"Position", "Duration"} <= shown & {*typing.__all__}
+    # These are the classes of the module datetime, whose names `Message` has for its properties.
+    assert {name for name in shown if name.startswith("_")} <= {"_datetime", "_timedelta"}
+
+
+def test_the_preferred_names_do_the_work(tmp_path: Path) -> None:
+    with sl.Cluster() as cluster, cluster.producer() as producer:
+        admin, topic = cluster.admin(), cluster.create_topic("t", num_partitions=2)
+        admin.create_partitions("t", num_partitions=3)
+        admin.alter_configs(topic="t", set={"retention.ms": 5}, dry_run=True)
+        assert (topic.num_partitions, topic.configs()["retention.ms"].value != "5") == (3, True)
+        assert (cluster.topics(), cluster.broker(broker=1).id) == (["t"], 1)
+        producer.send_table("t", [{"id": 7, "n": 1}], key="id", key_format="utf8", partition=0)
+        formats: dict[str, Any] = {"key_format": "text", "value_format": "json", "columns": ["key", "n"]}
+        assert topic.to_duckdb(**formats).fetchall() == [("7", 1)]
+        assert topic.write_parquet(tmp_path / "t.parquet", **formats) == 1
+        assert pq.read_table(tmp_path / "t.parquet").to_pylist() == [{"key": "7", "n": 1}]
+        assert topic.scan().write_parquet(where=tmp_path / "t.parquet") == 1
+        with topic.stream() as stream:
+            assert stream.latest_offsets() == stream.end_offsets() == {0: 1, 1: 0, 2: 0}
+        first = sl.TopicPartition("t", 0)
+        with sl.Consumer(cluster.bootstrap_servers, "t", start="earliest", stop_at_end=True) as consumer:
+            assert len(list(consumer)) == 1
+            assert (consumer.earliest_offsets(first), consumer.latest_offsets(first)) == ({first: 0}, {first: 1})
+        admin.alter_offsets(group_id="g", offsets={first: 1})
+        with cluster.consumer(group_id="g") as consumer:
+            assert admin.committed_offsets(group_id="g") == consumer.committed_offsets(first) != {}
+        assert admin.list_offsets(group="g") == admin.committed_offsets("g")
+        queue = cluster.queue("t", group_id="q", start="earliest")
+        assert queue.process(lambda _: queue.stop()) == sl.Worked(done=1, failed=0)
+
+
+def test_a_pipeline_has_the_preferred_names(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer() as producer:
+        producer.send_table(topic, [{"at": 1_000, "n": 5}, {"at": 61_000, "n": 1}], key="n", keep_key=True)
+    query, output = "SELECT window_start, max(n) AS n FROM t GROUP BY ALL", f"{topic.name}-out"
+    inputs = {"t": sl.rows(topic, time="at", value_format="json")}
+    pipeline = cluster.pipeline(topic.name, query, inputs=inputs, window=60, output=output, key="n", keep_key=False)
+    assert pipeline.run(until="latest").closed_at == dt.datetime(1970, 1, 1, 0, 1, tzinfo=dt.timezone.utc)
+    [message] = cluster.consumer(output, start="earliest", stop_at_end=True)
+    assert [*message.json()] == ["window_start"]
+    assert sl.rows("t", key_format="text", value_format="text") == sl.rows("t", key="utf8", value="utf8")
+    assert sl.PipelineStatus().closed_at is None
+
+
+@pytest.mark.parametrize(
+    ("call", "sentence"),
+    [
+        (lambda c: c.consumer(start="latest", auto_offset_reset="latest"), "start and auto_offset_reset are two"),
+        (lambda c: c.consumer(start=5), "start is 5: it must be 'earliest' or 'latest'"),
+        (lambda c: c.admin().count_jobs(), "the argument group_id is missing"),
+        (lambda c: c.admin().balance(progress="yes"), "progress is 'yes': it must be True, or a function"),
+        (lambda c: c.consumer().seek_to_timestamp("soon"), "timestamp is 'soon': it must be an int"),
+        (lambda c: TopicFactory(c, "t")(num_partitions=1, partitions=1), "num_partitions and partitions are two"),
+        (lambda _: sl.rows("t", value_format="json", value="json"), "value_format and value are two"),
+    ],
+)
+def test_an_error_names_the_parameters(cluster: sl.Cluster, call: Callable[[Any], object], sentence: str) -> None:
+    with pytest.raises(TypeError, match=f"^{sentence}"):
+        call(cluster)
+
+
+@pytest.mark.parametrize("address", ["localhost:9092", "a:9092,b:9092", "SASL_SSL://a:9093"])
+def test_an_address_is_no_data_dir(address: str) -> None:
+    with pytest.raises(ValueError, match=r"^data_dir is .*, which is an address: .*strandline\.connect"):
+        sl.open_log(address)
+
+
+def test_moves_show_a_bar(cluster: sl.Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    cluster.admin().balance(progress=False)
+    assert capsys.readouterr().err == ""
+    cluster.admin().balance(progress=True)
+    assert "moves" in capsys.readouterr().err
+
+
+def test_the_errors_have_one_base_and_keep_their_own() -> None:
+    assert issubclass(sl.KafkaError, sl.StrandlineError)
+    assert not issubclass(sl.KafkaError, RuntimeError)
+    for error in (sl.PipelineError, ExplorationError):
+        assert [issubclass(error, it) for it in (sl.StrandlineError, RuntimeError, sl.KafkaError)] == [
+            True,
+            True,
+            False,
+        ]
+
+
+def test_the_address_of_a_broker_keeps_its_pickle_and_its_repr(cluster: sl.Cluster) -> None:
+    stored = b"\x80\x02cstrandline.types\nBroker\n(K\x01X\x01\x00\x00\x00hK\x02Nt\x81."
+    assert pickle.loads(stored) == types.BrokerInfo(1, "h", 2)
+    assert repr(types.BrokerInfo(1, "h", 2)) == "Broker(id=1, host='h', port=2, rack=None)"
+    assert isinstance(cluster.admin().describe_cluster().brokers[0], types.Broker)
