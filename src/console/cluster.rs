@@ -17,6 +17,8 @@ const NAMED: usize = 5;
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     id: Option<String>,
+    /// The first address at which the console looks for the cluster.
+    address: String,
     controller: Option<NodeId>,
     /// The ids of the brokers that serve clients.
     brokers: Vec<NodeId>,
@@ -41,6 +43,13 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     brokers.sort_unstable();
     let mut summary = Summary {
         id: view.cluster_id.clone(),
+        address: admin
+            .network()
+            .config()
+            .bootstrap
+            .first()
+            .map(|(host, port)| format!("{host}:{port}"))
+            .unwrap_or_default(),
         controller: view.controller,
         brokers,
         topics: 0,

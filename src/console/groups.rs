@@ -7,13 +7,14 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
-use strandline_admin::groups::{GroupDescription, GroupListing};
+use strandline_admin::groups::GroupDescription;
 use strandline_admin::share_groups::{GroupOffsets, Jobs};
 use strandline_common::ids::{Offset, TopicPartition};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
 use super::lag::{self, Lags};
+use super::pipelines;
 
 /// The number of groups that are requested at the same time.
 const AT_ONCE: usize = 8;
@@ -38,6 +39,9 @@ pub(super) struct GroupRow {
     id: String,
     /// `Stable`, `Empty`, ...
     state: String,
+    /// `Running` or `Stopped`, if it is the group of a pipeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pipeline: Option<&'static str>,
     /// `Classic`, `Consumer`, ...; empty if the broker does not return it.
     kind: String,
     /// Missing if the coordinator does not answer.
@@ -62,10 +66,10 @@ pub(super) async fn list(
     let total = groups.len();
     let asking = page.of(groups).into_iter().map(|group| async {
         let described = describe(&console, &group.id).await;
-        (group, described.ok())
+        let pipeline = pipelines::state(&console, &group.id).await;
+        ((group, pipeline), described.ok())
     });
-    let groups: Vec<(GroupListing, Option<(GroupDescription, GroupOffsets)>)> =
-        stream::iter(asking).buffered(AT_ONCE).collect().await;
+    let groups: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
     let mut partitions: Vec<&TopicPartition> = Vec::new();
     for (_, offsets) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
         partitions.extend(offsets.committed.keys());
@@ -73,7 +77,7 @@ pub(super) async fn list(
     let ends = lag::ends(&console, partitions).await;
     let offsets = groups.iter().filter_map(|(_, described)| described.as_ref()).map(|(_, offsets)| offsets);
     let lags = Lags::of(&console, offsets.collect(), &ends).await;
-    let rows = groups.into_iter().map(|(group, described)| {
+    let rows = groups.into_iter().map(|((group, pipeline), described)| {
         let (members, offsets) = match described {
             Some((described, offsets)) => (Some(described.members.len()), Some(offsets)),
             None => (None, None),
@@ -85,6 +89,7 @@ pub(super) async fn list(
         GroupRow {
             id: group.id,
             state: group.state,
+            pipeline,
             kind: group.group_type,
             members,
             topics,
@@ -98,6 +103,9 @@ pub(super) async fn list(
 pub(super) struct Group {
     id: String,
     state: String,
+    /// `Running` or `Stopped`, if it is the group of a pipeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pipeline: Option<&'static str>,
     /// The assignor.
     protocol: String,
     members: Vec<Member>,
@@ -206,6 +214,7 @@ pub(super) async fn get(
         let is_done = row.lag == Some(0);
         row.behind = if is_done { Some(0) } else { behind.get(&(row.topic.clone(), row.partition)).copied() };
     }
+    let pipeline = pipelines::state(&console, &id).await;
     let members = described.members.into_iter().map(|member| {
         let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         for name in member.assignment {
@@ -217,6 +226,7 @@ pub(super) async fn get(
     Ok(Json(Group {
         id,
         state: described.state,
+        pipeline,
         protocol: described.protocol,
         members: members.collect(),
         lag: lags.total(&offsets),

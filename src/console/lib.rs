@@ -11,7 +11,7 @@
 //! | `/api/topics`, `/api/topics/{name}`, `.../partitions`, `.../configs` | topics | `topics`, `partitions`, `configs` |
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
 //! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
-//! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag` |
+//! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag`, `pipelines` |
 //! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
 //! | `/metrics` | offsets and lag for Prometheus, if the console has a server of its own | `metrics` |
 //! | `/api/control` | the state of an embedded cluster; POST changes it | [`control`] |
@@ -34,6 +34,7 @@ mod lag;
 mod metrics;
 mod page;
 mod partitions;
+mod pipelines;
 mod records;
 mod server;
 mod sizes;

@@ -147,6 +147,7 @@ class Runner:
                         self.begun.set()
                         while (seconds := steps.take()) is not None:
                             self.pause(seconds)
+                            store.heartbeat()
                     break
                 except QueryFailed as failed:
                     self.has_query_failed = True

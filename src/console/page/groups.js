@@ -13,8 +13,12 @@ const history = new Map();
 
 const column = (head, cell, kind = "number", title) => ({ head, cell, kind, title });
 
-/** Returns the state of a group; groups that are rebalancing stand out. */
-function stateOf(state) {
+/** Returns the state of a group, or of its pipeline; groups that are rebalancing stand out. */
+function stateOf({ state, pipeline }) {
+  if (pipeline) {
+    const title = "A pipeline counts as running for 30 seconds after its last transaction";
+    return h("span", { class: pipeline === "Running" ? "state good" : "quiet", title }, pipeline);
+  }
   const kind = { Stable: "", Empty: "quiet", Dead: "quiet" }[state] ?? "state warn";
   return h("span", { class: kind }, state || "–");
 }
@@ -28,9 +32,9 @@ export function showGroups(place, { parameters, signal }) {
     id: (group) => group.id,
     columns: [
       column("Group", (group) => h("a", { href: named("#/groups", group.id) }, group.id), "name"),
-      column("State", (group) => stateOf(group.state), ""),
-      column("Protocol", (group) => group.kind || "–", "", "group.protocol"),
-      column("Members", (group) => number(group.members)),
+      column("State", (group) => stateOf(group), ""),
+      column("Protocol", (group) => (group.pipeline ? "pipeline" : group.kind || "–"), "", "group.protocol"),
+      column("Members", (group) => number(group.pipeline ? null : group.members)),
       column("Lag", (group) => number(group.lag), "number", "Records after the committed offsets"),
       column("Topics", (group) => group.topics.join(", "), "data"),
     ],
@@ -182,8 +186,8 @@ export function showGroup(place, { name, parameters, signal }) {
       points.push({ at: Date.now(), lag: group.lag });
       points.splice(0, points.length - POINTS);
       const known = [
-        stateOf(group.state),
-        counted(group.members.length, "member"),
+        stateOf(group),
+        group.pipeline ? "a pipeline" : counted(group.members.length, "member"),
         group.protocol && `assigned by ${group.protocol}`,
         h("strong", { class: "lag" }, `${counted(group.lag, "record")} behind`),
         typeof group.jobs?.waiting === "number" &&

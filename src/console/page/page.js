@@ -66,7 +66,7 @@ function health(cluster) {
     leaderless && `${counted(leaderless, "partition")} without a leader`,
     late && `${counted(late, "partition")} with replicas that are not in sync`,
   ].filter(Boolean);
-  const title = examples.length ? `Such as ${examples.join(", ")}` : `Cluster ${cluster.id ?? "without an id"}`;
+  const title = examples.length ? `Such as ${examples.join(", ")}` : null;
   const state = leaderless ? "bad" : late ? "warn" : "good";
   const sentence = wrong.length ? wrong.join(", ") : "Healthy";
   return [h("span", { class: `state ${state}`, title }, sentence), h("span", { class: "counts" }, counts.join(", "))];
@@ -74,9 +74,13 @@ function health(cluster) {
 
 function watchHealth() {
   const line = document.getElementById("health");
+  const name = document.getElementById("cluster");
   return every(5000, new AbortController().signal, async () => {
     try {
-      line.replaceChildren(...health(await api("cluster")));
+      const cluster = await api("cluster");
+      line.replaceChildren(...health(cluster));
+      name.textContent = cluster.address;
+      name.title = `Cluster ${cluster.id ?? "without an id"} at ${cluster.address}`;
     } catch (error) {
       report(line, error);
     }

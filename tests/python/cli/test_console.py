@@ -415,3 +415,23 @@ def test_a_person_sees_what_a_version_of_a_subject_has_changed(browser: webdrive
         page.see("compared with version 1", "+   optional string city = 2;")
         page.click("Version 1")
         page.until("the first version", lambda: "int64 id" in page.text() and "city" not in page.text())
+
+
+def test_a_pipeline_without_new_rows_is_shown_as_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline._pipelines.store.HEARTBEAT", 0.05)
+    with sl.Cluster(clock="manual") as cluster, cluster.console() as console:
+
+        def states() -> dict[str, str | None]:
+            with urllib.request.urlopen(f"{console.url.rstrip('/')}/api/groups") as answer:
+                return {row["id"]: row.get("pipeline") for row in json.load(answer)["rows"]}
+
+        with cluster.producer() as producer:
+            producer.send("orders", {"n": 1})
+        cluster.create_topic("other-state")
+        cluster.admin().alter_offsets("other", {("orders", 0): 0})
+        with cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out", idle=None).start() as live:
+            until("the row", lambda: live.status().written)
+            cluster.clock.advance("1min")
+            until("a heartbeat", lambda: states() == {"copy": "Running", "other": None})
+        cluster.clock.advance("1min")
+        assert states() == {"copy": "Stopped", "other": None}
