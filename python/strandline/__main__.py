@@ -18,10 +18,6 @@ def main() -> int:
         from strandline._pipelines import service
 
         return service.main(arguments[1:])
-    from strandline._scans import parquet
-
-    if parquet.wanted(arguments):
-        return parquet.main(arguments)
     # Python's own handler only sets a flag, which is read after Rust has returned, so Ctrl-C would do nothing. The
     # default handler ends the process. Commands that must clean up on Ctrl-C install their own handler.
     signal.signal(signal.SIGINT, signal.SIG_DFL)

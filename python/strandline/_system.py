@@ -1,4 +1,4 @@
-"""What differs between Unix and Windows: forks, locks of files, and closed pipes."""
+"""What differs between Unix and Windows: forks, and locks of files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 if sys.platform == "win32":
@@ -32,15 +32,6 @@ if sys.platform == "win32":
             finally:
                 msvcrt.locking(file.fileno(), msvcrt.LK_UNLCK, 1)
 
-    @contextmanager
-    def until_pipe_closes() -> Iterator[None]:
-        """End the block without an error if it writes to a pipe whose reader has ended."""
-        try:
-            yield
-        except OSError as error:
-            if error.errno not in (errno.EPIPE, errno.EINVAL):
-                raise
-
 else:
     import fcntl
 
@@ -53,10 +44,4 @@ else:
         """Wait until no other process has locked this file, and lock it for the block."""
         with path.open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
-            yield
-
-    @contextmanager
-    def until_pipe_closes() -> Iterator[None]:
-        """End the block without an error if it writes to a pipe whose reader has ended."""
-        with suppress(BrokenPipeError):
             yield

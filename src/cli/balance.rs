@@ -22,7 +22,7 @@ pub(super) struct Balance {
     #[arg(long)]
     dry_run: bool,
     /// Limit the moves to this many bytes per second at each broker, until they are done
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
+    #[arg(long, value_name = "BYTES", value_parser = super::connect::throttle::<1>)]
     throttle: Option<u64>,
 }
 

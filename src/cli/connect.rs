@@ -90,6 +90,22 @@ impl Connect {
     }
 }
 
+/// Parses a number of bytes, which may have a unit.
+pub(super) fn size<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+    let bytes = strandline_common::units::bytes(text).map(|bytes| bytes.to_string());
+    bytes
+        .as_deref()
+        .unwrap_or(text)
+        .parse()
+        .map_err(|_| "it must be a number of bytes, or like 500kB or 2GiB".to_owned())
+}
+
+/// Parses a throttle of at least `LEAST` bytes per second.
+pub(super) fn throttle<const LEAST: i64>(text: &str) -> Result<u64, String> {
+    let bytes = Some(size::<i64>(text)?).filter(|bytes| *bytes >= LEAST);
+    bytes.map(i64::unsigned_abs).ok_or_else(|| format!("it must be at least {LEAST}"))
+}
+
 /// Splits the `KEY=VALUE` argument of `option`. A duration or a size with a unit becomes the number that its key takes.
 pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String), Failure> {
     text.split_once('=')

@@ -44,7 +44,7 @@ pub(super) struct DumpLog {
     #[arg(long, conflicts_with_all = ["print_data_log", "deep_iteration", "json"])]
     verify: bool,
     /// Read only this many bytes of a segment
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<u64>)]
     max_bytes: Option<u64>,
     /// Print one JSON object per line
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! `strandline groups`: lists, describes, resets and deletes groups of all kinds, and sends dead letters back.
+//! `strandline groups`: lists, describes, resets and deletes groups of all kinds, and sends dead-letter records back.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ enum Action {
     },
     /// Set the offsets of a group without members; prints the plan, and applies it with --execute
     Reset(Reset),
-    /// Send the dead letters of a group back to the topics that they came from, each letter once
+    /// Send the dead-letter records of a group back to the topics that they came from, each once
     Redrive {
         /// The group
         group: String,

@@ -20,6 +20,8 @@ mod init;
 mod load;
 mod os;
 mod output;
+#[cfg_attr(not(feature = "parquet"), path = "parquet_absent.rs")]
+mod parquet;
 mod produce;
 mod quotas;
 mod reassign;
@@ -90,7 +92,7 @@ enum Command {
     Load(load::Load),
     /// Write the records of topics to stdout
     Consume(consume::Consume),
-    /// Write a topic as a table to stdout: aligned, as JSON, CSV or Arrow
+    /// Write a topic as a table to stdout: aligned, as JSON, CSV, Arrow or Parquet
     Scan(scan::ScanTopic),
     /// Write a snapshot of any Kafka cluster: a backup, or a fixture for tests
     Snapshot(snapshot::Snapshot),

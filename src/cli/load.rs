@@ -24,6 +24,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::escape::unescape;
 use super::output::{Output, counted};
+use super::parquet;
 
 /// How long one step of sending may take.
 const STEP: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ const CLOSE: Duration = Duration::from_secs(5);
 #[command(
     after_help = "Each row is a JSON object. Numbers keep their digits; dates, and numbers that two countries read \
                         differently (1.234), stay text. Files packed with gzip, zstd or zip are unpacked.\n\n\
-                        Example: strandline load flights flights.csv --key carrier\n         \
+                        Example: strandline load flights flights.csv --key carrier --keep-key\n         \
                         strandline load orders Bestellungen.csv --encoding windows-1252 --decimal ,"
 )]
 pub(super) struct Load {
@@ -45,9 +46,15 @@ pub(super) struct Load {
     file: PathBuf,
     #[command(flatten)]
     connect: Connect,
-    /// The column whose values also become the keys
+    /// The column whose values become the keys
     #[arg(short = 'k', long, value_name = "COLUMN")]
     key: Option<String>,
+    /// Keep the column of --key in the values too [default]
+    #[arg(long, requires = "key", conflicts_with = "no_keep_key")]
+    keep_key: bool,
+    /// Leave the column of --key out of the values
+    #[arg(long, requires = "key")]
+    no_keep_key: bool,
     /// Format of the file [default: from the end of its name]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<Format>,
@@ -79,7 +86,7 @@ enum Format {
     Jsonl,
     /// Arrow's file or stream format
     Arrow,
-    /// Read by the Python package
+    /// A Parquet file
     Parquet,
 }
 
@@ -109,19 +116,22 @@ impl Load {
         }
         match format {
             Format::Parquet if file.is_packed() => Err(fail("it is a packed Parquet file: unpack it first".to_owned())),
-            Format::Parquet => Err(Failure::Sentence(format!(
-                "{name}: Parquet is read by the Python package: pip install strandline pyarrow, then python -m strandline load"
-            ))),
-            Format::Arrow => {
-                let (batches, key) = self.arrow(file.into_file()?).map_err(|error| fail(error.to_string()))?;
-                let schema = batches.schema();
-                self.send(&schema, key.map_or(Made::Null, Made::Column), Made::Rest, batches)
+            Format::Parquet => {
+                let file = file.into_file()?;
+                let read = || parquet::read(file.try_clone().map_err(|error| error.to_string())?);
+                read().map_err(fail)?.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(error.to_string()))?;
+                self.send_rows(read().map_err(fail)?)
             }
+            Format::Arrow => self.send_rows(arrow(file.into_file()?).map_err(|error| fail(error.to_string()))?),
             Format::Jsonl => {
-                let mut all = Lines::new(Utf8::new(file.read()?, self.encoding), self.key.as_deref());
+                let mut all = Lines::new(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
                 drop(all);
-                self.send_pairs(Box::new(Lines::new(Utf8::new(file.read()?, self.encoding), self.key.as_deref())))
+                self.send_pairs(Box::new(Lines::new(
+                    Utf8::new(file.read()?, self.encoding),
+                    self.key.as_deref(),
+                    self.no_keep_key,
+                )))
             }
             Format::Csv => {
                 let options = CsvOptions {
@@ -129,6 +139,7 @@ impl Load {
                     decimal: self.decimal,
                     header: self.header,
                     key: self.key.clone(),
+                    drops_key: self.no_keep_key,
                     text: self.text.clone(),
                 };
                 let csv = Csv::look(Utf8::new(file.read()?, self.encoding), &options).map_err(fail)?;
@@ -172,16 +183,11 @@ impl Load {
         }
     }
 
-    /// Returns the record batches of a file in one of Arrow's formats. With a key there is an additional last column:
-    /// the key as text.
-    fn arrow(&self, mut file: File) -> Result<(Box<dyn RecordBatchReader>, Option<String>), ArrowError> {
-        let mut magic = [0; 6];
-        let read = file.read(&mut magic)?;
-        file.rewind()?;
-        let reader: Box<dyn RecordBatchReader> = match &magic[..read] {
-            b"ARROW1" => Box::new(FileReader::try_new(BufReader::new(file), None)?),
-            _ => Box::new(StreamReader::try_new(BufReader::new(file), None)?),
-        };
+    /// Returns the batches with the key as text in an additional last column, and the name of that column.
+    fn keyed(
+        &self,
+        reader: Box<dyn RecordBatchReader>,
+    ) -> Result<(Box<dyn RecordBatchReader>, Option<String>), ArrowError> {
         let Some(key) = &self.key else { return Ok((reader, None)) };
         let schema = reader.schema();
         let index = schema.index_of(key)?;
@@ -189,7 +195,8 @@ impl Load {
         let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
         // Column names do not contain a zero byte.
         let name = format!("{key}\0");
-        let fields = schema.fields().iter().map(|field| field.as_ref().clone());
+        let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| !self.no_keep_key || *at != index).collect();
+        let fields = kept.iter().map(|at| schema.field(*at).clone());
         let schema = Schema::new(fields.chain([Field::new(&name, kind.clone(), true)]).collect::<Vec<_>>());
         let schema = std::sync::Arc::new(schema);
         let with_key = {
@@ -197,10 +204,19 @@ impl Load {
             move |batch: Result<RecordBatch, ArrowError>| {
                 let batch = batch?;
                 let key: ArrayRef = cast(batch.column(index), &kind)?;
-                RecordBatch::try_new(schema.clone(), batch.columns().iter().cloned().chain([key]).collect())
+                RecordBatch::try_new(
+                    schema.clone(),
+                    kept.iter().map(|at| batch.column(*at).clone()).chain([key]).collect(),
+                )
             }
         };
         Ok((Box::new(RecordBatchIterator::new(reader.map(with_key), schema)), Some(name)))
+    }
+
+    fn send_rows(&self, reader: Box<dyn RecordBatchReader>) -> Result<(), Failure> {
+        let (batches, key) = self.keyed(reader).map_err(|error| format!("{}: {error}", self.file.display()))?;
+        let schema = batches.schema();
+        self.send(&schema, key.map_or(Made::Null, Made::Column), Made::Rest, batches)
     }
 
     fn send_pairs(&self, batches: Batches<'_>) -> Result<(), Failure> {
@@ -241,6 +257,17 @@ impl Load {
             }
         })
     }
+}
+
+/// Returns the record batches of a file in one of Arrow's formats.
+fn arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+    let mut magic = [0; 6];
+    let read = file.read(&mut magic)?;
+    file.rewind()?;
+    Ok(match &magic[..read] {
+        b"ARROW1" => Box::new(FileReader::try_new(BufReader::new(file), None)?),
+        _ => Box::new(StreamReader::try_new(BufReader::new(file), None)?),
+    })
 }
 
 /// Opens the file so that it can be read twice: stdin is copied first.

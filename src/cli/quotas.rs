@@ -34,10 +34,10 @@ enum Action {
         #[command(flatten)]
         entity: Entity,
         /// Bytes per second that the clients may send to each broker
-        #[arg(long, value_name = "BYTES", group = "limits")]
+        #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
         producer_byte_rate: Option<f64>,
         /// Bytes per second that they may receive from each broker
-        #[arg(long, value_name = "BYTES", group = "limits")]
+        #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
         consumer_byte_rate: Option<f64>,
         /// The share of a thread's time that their requests may use at each broker
         #[arg(long, value_name = "PERCENT", group = "limits")]

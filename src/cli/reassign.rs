@@ -36,7 +36,7 @@ pub(super) struct Reassign {
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',', requires = "name", conflicts_with = "cancel")]
     replicas: Vec<NodeId>,
     /// Limit the moves to this many bytes per second at each broker, until --verify finds them done
-    #[arg(long, value_name = "BYTES", requires = "replicas", value_parser = clap::value_parser!(u64).range(..=i64::MAX as u64))]
+    #[arg(long, value_name = "BYTES", requires = "replicas", value_parser = super::connect::throttle::<0>)]
     throttle: Option<u64>,
     /// Remove the throttle, if no move is in progress
     #[arg(long, requires = "name", conflicts_with_all = ["replicas", "cancel"])]

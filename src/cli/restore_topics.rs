@@ -1,7 +1,7 @@
 //! `strandline topics restore`: creates topics again from their remote segments in an object store.
 //!
 //! A restored topic continues the old one: it has its offsets, its configs, and all records that were copied. Its brokers
-//! read them from the store, so nothing is transferred. It is a new life of the topic, with an id and a folder of its own.
+//! read them from the store, so nothing is transferred. It is a new incarnation of the topic, with an id and a folder of its own.
 
 use std::collections::{BTreeMap, HashMap};
 

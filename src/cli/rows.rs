@@ -1,4 +1,4 @@
-//! Writes Arrow rows to stdout: as a table for people, as JSON or CSV for programs, or as Arrow's own stream.
+//! Writes Arrow rows to stdout: as a table for people, as JSON or CSV for programs, or as Arrow or Parquet.
 //!
 //! In the text formats, bytes are shown as text, with replacement characters for invalid UTF-8. Timestamps are in UTC,
 //! with milliseconds. All text formats are derived from the JSON of a row, so that nested values look the same
@@ -16,6 +16,7 @@ use serde_json::{Map, Value};
 
 use super::Failure;
 use super::output::Output;
+use super::parquet;
 use super::scan::Format;
 use super::table::Table;
 use strandline_columns::encoder::Objects;
@@ -37,6 +38,7 @@ pub(super) struct RowWriter {
     most: Option<u64>,
     rows: u64,
     stream: Option<StreamWriter<Vec<u8>>>,
+    parquet: Option<parquet::Writer>,
 }
 
 impl RowWriter {
@@ -45,7 +47,7 @@ impl RowWriter {
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
         let is_record = names.iter().all(|name| RECORD.contains(name));
         let table = if is_record { Table::new(&names) } else { Table::verbatim(&names) };
-        RowWriter { format, schema: schema.clone(), table, most, rows: 0, stream: None }
+        RowWriter { format, schema: schema.clone(), table, most, rows: 0, stream: None, parquet: None }
     }
 
     /// Writes the rows of a `RecordBatch`.
@@ -55,6 +57,11 @@ impl RowWriter {
                 let stream = self.stream()?;
                 stream.write(batch)?;
                 return output.bytes(&std::mem::take(stream.get_mut()));
+            }
+            Format::Parquet => {
+                let mut file = self.parquet.take().map_or_else(|| parquet::Writer::new(&self.schema), Ok)?;
+                output.bytes(&file.write(batch)?)?;
+                self.parquet = Some(file);
             }
             Format::Json => output.bytes(&lines(batch)?)?,
             Format::Csv => {
@@ -88,6 +95,10 @@ impl RowWriter {
                 let stream = self.stream()?;
                 stream.finish()?;
                 output.bytes(&std::mem::take(stream.get_mut()))?;
+            }
+            Format::Parquet => {
+                let file = self.parquet.take().map_or_else(|| parquet::Writer::new(&self.schema), Ok)?;
+                output.bytes(&file.finish()?)?;
             }
             Format::Csv if self.rows == 0 => self.write_names(output)?,
             Format::Table => self.table.write(output, false)?,

@@ -38,7 +38,7 @@ const TABLE_ROWS: u64 = 100;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Example: strandline scan flights --start 2013-03-01 --value json --columns carrier,dep_delay\n         \
-                  strandline scan flights --start 1h --key utf8 --format csv > flights.csv\n         \
+                  strandline scan flights --start 1h --key text --format csv > flights.csv\n         \
                   strandline scan orders --value schema --schema-registry http://127.0.0.1:8081\n         \
                   strandline scan flights --data-dir /var/lib/kafka --format arrow > flights.arrows"
 )]
@@ -65,7 +65,7 @@ pub(super) struct ScanTopic {
     /// NAME=COLUMN renames one
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// Format of the key: binary, utf8, int16, int32, int64, float32, float64, or schema
+    /// Format of the key: binary, text, int16, int32, int64, float32, float64, or schema
     #[arg(long, value_name = "KIND", default_value = "binary")]
     key: String,
     /// Format of the value: as --key, or json, an object whose fields become columns; schema, for values with a schema
@@ -84,8 +84,7 @@ pub(super) struct ScanTopic {
     /// Largest number of rows [default: all; 100 for a table]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet (with
-    /// the Python package)
+    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
     #[arg(long, value_parser = format, value_name = "FORMAT", default_value = "table")]
     format: Format,
     /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
@@ -114,6 +113,8 @@ pub(super) enum Format {
     Csv,
     /// A stream in Arrow's IPC format.
     Arrow,
+    /// A Parquet file.
+    Parquet,
 }
 
 /// Parses the value of `--format`.
@@ -123,12 +124,8 @@ fn format(text: &str) -> Result<Format, String> {
         "json" => Ok(Format::Json),
         "csv" => Ok(Format::Csv),
         "arrow" => Ok(Format::Arrow),
-        "parquet" => {
-            let sentence = "it needs the Python package: pip install strandline pyarrow, then run this command with \
-                            python -m strandline; or use arrow, which most tools read";
-            Err(sentence.to_owned())
-        }
-        _ => Err("it must be table, json, csv or arrow".to_owned()),
+        "parquet" => Ok(Format::Parquet),
+        _ => Err("it must be table, json, csv, arrow or parquet".to_owned()),
     }
 }
 
@@ -226,7 +223,7 @@ impl ScanTopic {
                 value => Decoding::parse("--value", value)?,
             },
             // Most programs that read Arrow's files can process this layout, but not views.
-            binary: if self.format == Format::Arrow { Binary::Large } else { Binary::View },
+            binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
             ..Shape::default()
         };
@@ -275,8 +272,8 @@ impl ScanTopic {
                 Err(error) => break Err(error),
             }
         };
-        // The rows before a record that cannot be read are still written.
-        let more = rows.finish(&mut output)?;
+        // The rows before a record that cannot be read are still written. With its footer, Parquet would look complete.
+        let more = (done.is_ok() || self.format != Format::Parquet) && rows.finish(&mut output)?;
         output.flush()?;
         done?;
         if more {

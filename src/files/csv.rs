@@ -35,6 +35,8 @@ pub struct CsvOptions {
     pub header: Option<u64>,
     /// The column whose cells are the keys.
     pub key: Option<String>,
+    /// Whether the values lack that column.
+    pub drops_key: bool,
     /// Columns that are text, whatever their cells.
     pub text: Vec<String>,
 }
@@ -45,7 +47,7 @@ pub struct Csv {
     separator: u8,
     /// The number of non-empty rows before the first record.
     above: usize,
-    /// The names and types of the columns; `None` for a column with neither name nor values.
+    /// The names and types of the columns; `None` for a column that the values lack.
     columns: Vec<Option<(String, Type)>>,
     key: Option<usize>,
     /// The rows after the names that are no records.
@@ -312,7 +314,11 @@ impl Csv {
             })
         });
         let skipped = skipped.into_iter().map(|(row, _)| row.row).collect();
-        Ok(Csv { separator: rows.separator, above, key: key.transpose()?, columns, skipped, notices })
+        let (key, mut columns) = (key.transpose()?, columns);
+        if let Some(key) = key.filter(|_| options.drops_key) {
+            columns[key] = None;
+        }
+        Ok(Csv { separator: rows.separator, above, key, columns, skipped, notices })
     }
 
     /// Reads the same table again and returns its records.

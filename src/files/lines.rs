@@ -15,13 +15,15 @@ pub struct Lines<R> {
     values: Values<R>,
     /// The field whose value is the key.
     key: Option<String>,
+    /// Whether the values lack that field.
+    drops_key: bool,
     ended: bool,
 }
 
 impl<R: Read> Lines<R> {
     /// Reads text in UTF-8. The key is the field with this name: a string without its quotes, any other value as JSON.
-    pub fn new(source: R, key: Option<&str>) -> Lines<R> {
-        Lines { values: Values::new(source), key: key.map(str::to_owned), ended: false }
+    pub fn new(source: R, key: Option<&str>, drops_key: bool) -> Lines<R> {
+        Lines { values: Values::new(source), key: key.map(str::to_owned), drops_key, ended: false }
     }
 
     fn read(&mut self) -> Result<Option<RecordBatch>, String> {
@@ -37,10 +39,22 @@ impl<R: Read> Lines<R> {
                 raw::put_text(value, &mut key);
                 String::from_utf8_lossy(&key).into_owned()
             });
-            pairs.push(key.as_deref(), &text);
+            let rest = self.key.as_ref().filter(|_| self.drops_key).and_then(|name| without(&text, name));
+            pairs.push(key.as_deref(), rest.as_ref().unwrap_or(&text));
         }
         pairs.take().transpose().map_err(|error| error.to_string())
     }
+}
+
+/// Returns a JSON object without its fields of this name.
+fn without(object: &str, name: &str) -> Option<String> {
+    let mut rest = vec![b'{'];
+    for (own, value) in raw::members(object.as_bytes())?.into_iter().filter(|(own, _)| own != name) {
+        raw::put_name(&mut rest, &own);
+        rest.extend(value);
+    }
+    rest.push(b'}');
+    String::from_utf8(rest).ok()
 }
 
 impl<R: Read> Iterator for Lines<R> {

@@ -210,6 +210,16 @@ def test_parquet_on_stdout_is_complete_or_unreadable(
     assert pq.read_table(pa.BufferReader(done.stdout))["a"].to_pylist() == [1]
 
 
+@pytest.mark.parametrize("name", ["t.csv", "t.jsonl", "t.parquet"])
+def test_the_key_column_may_be_left_out(load: Load, name: str) -> None:
+    parquet = io.BytesIO()
+    pq.write_table(pa.table({"a": [1], "id": ["x"], "b": [2]}), parquet)
+    content = {"t.csv": b"a,id,b\n1,x,2\n", "t.jsonl": b'{"a": 1, "id": "x", "b": 2}', "t.parquet": parquet.getvalue()}
+    load(name, content[name], "--key", "id", "--keep-key")
+    loaded = load(name, content[name], "--key", "id", "--no-keep-key")
+    assert loaded == [("x", {"a": 1, "id": "x", "b": 2}), ("x", {"a": 1, "b": 2})]
+
+
 def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     file = tmp_path / "people.csv"
     file.write_text('name,id\n "Lee, Ann" ,1\n\t"Bo ""B""\nBerg",2\n "Hi" she said,3\n"a, ""b""",4\n 5" nail, "5"')

@@ -1,0 +1,31 @@
+//! Takes the place of `parquet.rs` in a build without that library, and says what the build lacks.
+
+use std::fs::File;
+
+use arrow_array::{RecordBatch, RecordBatchReader};
+use arrow_schema::SchemaRef;
+
+use super::Failure;
+
+const LACKS: &str = "this build has no Parquet, because it was made without the feature iceberg: install a published \
+                     wheel, or use the format arrow";
+
+pub(super) fn read(_: File) -> Result<Box<dyn RecordBatchReader>, String> {
+    Err(LACKS.to_owned())
+}
+
+pub(super) enum Writer {}
+
+impl Writer {
+    pub(super) fn new(_: &SchemaRef) -> Result<Writer, Failure> {
+        Err(LACKS.into())
+    }
+
+    pub(super) fn write(&mut self, _: &RecordBatch) -> Result<Vec<u8>, Failure> {
+        match *self {}
+    }
+
+    pub(super) fn finish(self) -> Result<Vec<u8>, Failure> {
+        match self {}
+    }
+}

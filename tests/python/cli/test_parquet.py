@@ -1,0 +1,95 @@
+"""Parquet on the command line gives the same rows as pyarrow's reader and writer."""
+
+import datetime as dt
+import decimal
+import subprocess
+import sys
+import uuid
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import strandline as sl
+
+MOMENT = dt.datetime(2026, 7, 1, 12, 30, 5)
+VALUES: list[tuple[Any, pa.DataType]] = [
+    *((7, kind) for kind in (pa.int8(), pa.uint32(), pa.uint64(), pa.float32(), pa.duration("s"), pa.duration("ns"))),
+    *(("é", kind) for kind in (pa.large_string(), pa.string_view(), pa.dictionary(pa.int8(), pa.string()))),
+    *((MOMENT, pa.timestamp(unit, zone)) for unit in ("s", "us", "ns") for zone in (None, "Europe/Berlin")),
+    *((MOMENT.date(), kind) for kind in (pa.date32(), pa.date64())),
+    *((MOMENT.time(), kind) for kind in (pa.time32("s"), pa.time64("ns"))),
+    *((decimal.Decimal("1.50"), kind) for kind in (pa.decimal128(5, 2), pa.decimal256(50, 2))),
+    *(([1, 2], kind) for kind in (pa.list_(pa.int32()), pa.large_list(pa.int32()), pa.list_(pa.int32(), 2))),
+    (b"\xff\x00", pa.binary()),
+    (None, pa.null()),
+    (uuid.UUID(int=5).bytes, pa.uuid()),
+    ('{"a":1}', pa.json_()),
+    ([("k", 1)], pa.map_(pa.string(), pa.int64())),
+    ({"a": [{"b": True}]}, pa.struct({"a": pa.list_(pa.struct({"b": pa.bool_()}))})),
+]
+TABLE = pa.table({f"c{at}": pa.array([value, value], kind) for at, (value, kind) in enumerate(VALUES)})
+SQL = """SELECT 1 AS c0, u, [u] AS us, {'j': '[1]'::JSON, 'u': u} AS nested, INTERVAL '1 month 2 days' AS span,
+    'a'::ENUM('a') AS kind, 5::HUGEINT AS huge, MAP {'k': u} AS map FROM (SELECT uuid() AS u)"""
+WRITERS: dict[str, Callable[[Path], object]] = {
+    **{
+        codec: lambda path, codec=codec: pq.write_table(TABLE, path, compression=codec, row_group_size=1)  # type: ignore[misc]
+        for codec in ("snappy", "zstd", "gzip", "lz4", "brotli")
+    },
+    "bare": lambda path: pq.write_table(TABLE, path, store_schema=False, compression="none"),
+    "spark": lambda path: pq.write_table(TABLE, path, flavor="spark"),
+    "duckdb": lambda path: duckdb.sql(SQL).write_parquet(str(path)),
+    "polars": lambda path: pl.DataFrame({"c0": ["a"]}, {"c0": pl.Categorical}).write_parquet(path),
+    "pandas": lambda path: pd.DataFrame({"c0": [1, 2, 3]}, [5, 3, 4]).to_parquet(path),
+}
+
+
+def run(cluster: sl.Cluster, *arguments: object) -> subprocess.CompletedProcess[bytes]:
+    line = [str(Path(sys.executable).with_name("strandline")), *map(str, arguments), "-b", cluster.bootstrap_servers]
+    return subprocess.run(line, capture_output=True, timeout=60, check=False)
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_file_is_loaded_as_pyarrow_reads_it(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, writer: str
+) -> None:
+    WRITERS[writer](tmp_path / "t.parquet")
+    with (
+        pq.ParquetFile(tmp_path / "t.parquet") as file,
+        pa.ipc.new_stream(tmp_path / "t.arrows", file.schema_arrow) as out,
+    ):
+        out.write_table(file.read())
+    for name in ("t.parquet", "t.arrows"):
+        done = run(cluster, "load", topic.name, tmp_path / name, "--key", "c0")
+        assert done.returncode == 0, done.stderr.decode()
+    records = topic.to_pyarrow(columns=["key", "value"], value_format="text").to_pylist()
+    assert records[: len(records) // 2] == records[len(records) // 2 :] != []
+
+
+def test_a_damaged_row_group_sends_nothing(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+    path = tmp_path / "t.parquet"
+    pq.write_table(pa.table({"n": range(20_000)}), path, row_group_size=10_000, use_dictionary=False)
+    content, at = path.read_bytes(), pq.read_metadata(path).row_group(1).column(0).data_page_offset
+    path.write_bytes(content[:at] + bytes(8) + content[at + 8 :])
+    done = run(cluster, "load", topic.name, path)
+    assert (done.returncode, topic.record_count) == (1, 0)
+    assert done.stderr.decode().startswith(f"strandline: {path}: ")
+
+
+@pytest.mark.parametrize("end", ["earliest", "latest"])
+def test_a_scan_is_written_as_pyarrow_writes_it(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, end: str) -> None:
+    with cluster.producer() as producer:
+        producer.send(topic, {"n": 1.5, "none": None, "empty": {}, "deep": [{"e": {}, "n": 1}]}, headers={"h": "v"})
+        producer.send(topic, {"empty": None, "deep": [{"e": None}, None]}, key="k")
+    topic.write_parquet(tmp_path / "t.parquet", value_format="json", end=end)
+    done = run(cluster, "scan", topic.name, "--value", "json", "--end", end, "--format", "parquet")
+    assert done.returncode == 0, done.stderr.decode()
+    written, expected = pq.read_table(pa.BufferReader(done.stdout)), pq.read_table(tmp_path / "t.parquet")
+    assert written.to_pylist() == expected.to_pylist()
+    assert end == "earliest" or written.schema.types == expected.schema.types
