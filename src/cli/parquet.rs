@@ -26,7 +26,7 @@ pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
         let mut found =
             ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_parquet_schema(columns.clone()))?;
         let mut leaves = columns.columns().iter();
-        let fields: Fields = found.schema().fields().iter().map(|field| marked(field, &mut leaves)).collect();
+        let fields: Fields = found.schema().fields().iter().map(|field| as_in_pyarrow(field, &mut leaves)).collect();
         if fields != *found.schema().fields() {
             let schema = Arc::new(Schema::new_with_metadata(fields, found.schema().metadata().clone()));
             found =
@@ -55,24 +55,29 @@ fn without_intervals(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
     })
 }
 
-/// Returns a field whose UUIDs and JSON texts have Arrow's extension types. It takes its own columns from `leaves`.
-fn marked(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
-    let mut field = field.as_ref().clone();
+/// Returns a field with the types that pyarrow gives its columns, which it takes from `leaves`.
+fn as_in_pyarrow(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut is_leaf = true;
-    field.set_data_type(with_children(field.data_type(), |child| {
+    let kind = with_children(field.data_type(), |child| {
         is_leaf = false;
-        marked(child, leaves)
-    }));
-    let leaf = if is_leaf { leaves.next() } else { None };
-    let name = match leaf.and_then(|leaf| leaf.self_type().get_basic_info().logical_type_ref()) {
-        Some(LogicalType::Uuid) => "arrow.uuid",
-        Some(LogicalType::Json) => "arrow.json",
-        _ => return Arc::new(field),
+        as_in_pyarrow(child, leaves)
+    });
+    let field = field.as_ref().clone().with_data_type(kind);
+    let Some(leaf) = is_leaf.then(|| leaves.next()).flatten() else { return Arc::new(field) };
+    let values = match field.data_type() {
+        DataType::Dictionary(_, values) => values.as_ref().clone(),
+        kind => kind.clone(),
     };
-    Arc::new(if field.extension_type_name().is_some() {
-        field
-    } else {
-        field.with_metadata([("ARROW:extension:name", name)])
+    let extension = "ARROW:extension:name";
+    Arc::new(match (leaf.self_type().get_basic_info().logical_type_ref(), values) {
+        (Some(LogicalType::Date), _) => field.with_data_type(DataType::Date32),
+        (_, DataType::Timestamp(unit, _)) if leaf.physical_type() == PhysicalType::INT96 => {
+            field.with_data_type(DataType::Timestamp(unit, None))
+        }
+        _ if field.extension_type_name().is_some() => field,
+        (Some(LogicalType::Uuid), _) => field.with_metadata([(extension, "arrow.uuid")]),
+        (Some(LogicalType::Json), _) => field.with_metadata([(extension, "arrow.json")]),
+        _ => field,
     })
 }
 
