@@ -4,7 +4,6 @@ Most people look at a notebook on the repository's page, where nothing runs.
 """
 
 import json
-import os
 import re
 import sys
 import tempfile
@@ -44,8 +43,6 @@ def write(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    # In a kernel, programs print colours, which are not readable on a page.
-    os.environ["PY_COLORS"] = "0"
-    for notebook in sorted(NOTEBOOKS.glob("*.ipynb")):
+    for notebook in [*map(Path, sys.argv[1:])] or sorted(NOTEBOOKS.glob("*.ipynb")):
         print(notebook.name, file=sys.stderr)
         write(notebook)

@@ -46,7 +46,8 @@ def of_tour() -> list[object]:
     columns = ["partition", "offset", "timestamp", "carrier", "flight", "origin", "dest", "dep_delay", "arr_delay"]
     delays = flights.group_by("carrier").agg(flights=pl.len(), delay=pl.col("dep_delay").mean().round(1))
     delays = delays.sort("delay", descending=True)
-    day = flights.filter(pl.col("timestamp").dt.date() == dt.date(2013, 2, 1))
+    assert source["month"].unique(maintain_order=True).to_list() == [1, 10, 11]
+    day = flights.filter(month=1, day=15)
     return [
         "Topic 'flights': 4 partitions, 0 records, SIZE, replication 1, in sync",
         f"Topic 'flights': 4 partitions, {flights.height:,} records, SIZE, replication 1, in sync",
@@ -103,12 +104,13 @@ def of_tests() -> list[object]:
 def of_pipeline() -> list[object]:
     """Compute the outputs of the notebook about pipelines with polars alone."""
     with zipfile.ZipFile(demo.source()) as archive:
-        flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=6_000)
+        flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=7_000)
+    flights = flights.filter(pl.col("day") <= 7)
     local = pl.col("time_hour").str.to_datetime(time_zone="UTC").dt.convert_time_zone("America/New_York")
     days = flights.group_by("origin", day=local.dt.date())
     days = days.agg(flights=pl.len().cast(pl.Int64), delay=pl.col("dep_delay").mean().round(1)).sort("day", "origin")
-    first = days.drop("day").head(3)
-    return [6_000, first, first, "Pipeline 'delays': COUNTS", (days.height, 6_000, 0)]
+    first = days.select("day", "origin", "flights", "delay").head(6)
+    return [flights.height, first, first, "Pipeline 'delays': COUNTS", (days.height, flights.height, 0)]
 
 
 # The output of every cell that has one, because a notebook can run and still show wrong results.
@@ -135,7 +137,8 @@ def test_all_notebooks_are_known() -> None:
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path) -> None:
-    environment = {**os.environ, "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
+    # A kernel makes programs print colours.
+    environment = {**os.environ, "FORCE_COLOR": "1", "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
     done = subprocess.run(
         [sys.executable, RUNNER, path],
         capture_output=True,
