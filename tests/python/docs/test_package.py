@@ -76,7 +76,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a
     # subclass of a named tuple.
     allowed = tmp_path / "allowed"
-    names = r"\w+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_pipelines\.\w+\.pa"
+    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_pipelines\.\w+\.pa"
     names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
     names += r"|typing\.(Format|FrameKind)"
     names += r"|_workers\.loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"

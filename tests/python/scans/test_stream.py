@@ -126,7 +126,7 @@ def test_undecodable_values_are_reported_and_not_skipped(
     with follow(topic, start="earliest", group_id=group) as stream:
         for _ in range(2):
             with pytest.raises(
-                sl.errors.InvalidRecordError, match=r"the value of the record at offset 0 .* is not utf8"
+                sl.errors.InvalidRecordError, match=r"the value of the record at offset 0 .* is not text"
             ):
                 next(stream)
     assert committed(cluster, group) == {}
