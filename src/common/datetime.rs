@@ -12,38 +12,65 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     if let Ok(millis) = text.parse() {
         return Some(millis);
     }
-    Timestamp::try_from(parse_nanos(text)?.div_euclid(1_000_000)).ok()
+    Timestamp::try_from(parse_iso(text)?.0.div_euclid(1_000_000)).ok()
+}
+
+/// Parses the time in a record's field as microseconds since 1970, rounded down. Eight digits that can be a date from
+/// 1900 to 2099 are that date, any other number of up to 15 digits is milliseconds, and the rest is as in [`parse_nanos`].
+pub fn parse_micros(text: &str) -> Option<i64> {
+    let parts = |date: i64| (date / 10_000, date / 100 % 100, date % 100);
+    if let Some((1900..=2099, 1..=12, 1..=31)) = digits(text, 8).map(parts) {
+        return parse_micros(&format!("{text}T00"));
+    }
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    if (1..=15).contains(&whole.len()) && whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
+        return Some(text.parse::<f64>().ok()?.floor() as i64 * 1_000);
+    }
+    i64::try_from(parse_iso(text)?.0.div_euclid(1_000)).ok()
 }
 
 /// Parses a time in ISO 8601 as nanoseconds since 1970. The time of day, its minutes, seconds and their fraction may be
-/// left out, and so may the zone (`Z`, `UTC`, `+02:00`, `+0200`, `+02`): then it is UTC. `None` for anything else.
+/// left out, and so may the zone (`Z`, `UTC`, `+02:00`, `+0200`, `+02`): then it is UTC. A time of day needs no colons,
+/// and the date before it no dashes. `None` for anything else, and for fractions of a nanosecond.
 pub fn parse_nanos(text: &str) -> Option<i128> {
-    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
-    let mut parts = date.splitn(3, '-');
-    let mut next = |len| digits(parts.next()?, len);
-    let day = NaiveDate::from_ymd_opt(next(4)? as i32, next(2)? as u32, next(2)? as u32)?;
-    let (seconds, nanos) = if time.is_empty() { (0, 0) } else { parse_time(time)? };
-    let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
-    Some(i128::from(seconds) * NANOS_OF_A_SECOND + i128::from(nanos))
+    parse_iso(text).and_then(|(nanos, is_exact)| is_exact.then_some(nanos))
 }
 
-/// Returns the seconds since midnight in UTC, and the nanoseconds.
-fn parse_time(text: &str) -> Option<(i64, i64)> {
-    let at = text.find(|letter: char| !(letter.is_ascii_digit() || ":.,".contains(letter))).unwrap_or(text.len());
-    let (time, zone) = text.split_at(at);
-    // Some programs write a comma, as Python's `logging` does.
-    let (whole, fraction) = time.split_once(['.', ',']).unwrap_or((time, ""));
-    let mut parts = whole.splitn(3, ':');
-    let hour = digits(parts.next()?, 2).filter(|hour| *hour < 24)?;
-    let mut next = || parts.next().map_or(Some(0), |part| digits(part, 2)).filter(|part| *part < 60);
-    let (minute, second) = (next()?, next()?);
-    if fraction.len() > 9 || (fraction.is_empty() && whole.len() != time.len()) {
-        return None;
+/// Returns the nanoseconds since 1970, rounded down, and whether they are exact.
+fn parse_iso(text: &str) -> Option<(i128, bool)> {
+    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
+    let [year, month, day] = match date.as_bytes() {
+        [_, _, _, _, b'-', _, _, b'-', _, _] => [0..4, 5..7, 8..10],
+        // Eight digits alone may be a number.
+        [_, _, _, _, _, _, _, _] if date.len() < text.len() => [0..4, 4..6, 6..8],
+        _ => return None,
     }
-    let nanos = match fraction {
-        "" => 0,
-        _ => digits(fraction, fraction.len())? * 10i64.pow(9 - fraction.len() as u32),
+    .map(|range| digits(date.get(range.clone())?, range.len()));
+    let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
+    let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
+    let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
+    let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
+    Some((i128::from(seconds) * NANOS_OF_A_SECOND + nanos, fraction.trim_end_matches('0').len() <= 9))
+}
+
+/// Returns the seconds since midnight in UTC, and the digits of their fraction.
+fn parse_time(text: &str) -> Option<(i64, &str)> {
+    let (mut parts, mut count, mut rest) = ([0; 3], 0, text);
+    while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
+        let (part, after) = rest.strip_prefix(':').filter(|_| count > 0).unwrap_or(rest).split_at_checked(2)?;
+        parts[count] = digits(part, 2).filter(|part| *part < if count == 0 { 24 } else { 60 })?;
+        (count, rest) = (count + 1, after);
+    }
+    // Some programs write a comma, as Python's `logging` does. Only seconds have a fraction: `12.30` may mean 12:30.
+    let (fraction, zone) = match rest.strip_prefix(['.', ',']) {
+        Some(rest) if count == 3 && rest.starts_with(|letter: char| letter.is_ascii_digit()) => {
+            rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count())
+        }
+        None if count > 0 => ("", rest),
+        _ => return None,
     };
+    let [hour, minute, second] = parts;
     let zone = zone.trim_start();
     let offset = match zone.strip_prefix('+').map(|rest| (1, rest)).or(zone.strip_prefix('-').map(|rest| (-1, rest))) {
         None if ["", "Z", "z", "UTC", "GMT"].contains(&zone) => 0,
@@ -54,7 +81,7 @@ fn parse_time(text: &str) -> Option<(i64, i64)> {
             sign * (digits(hours, 2).filter(|hours| *hours <= 18)? * 60 + minutes)
         }
     };
-    Some(((hour * 60 + minute - offset) * 60 + second, nanos))
+    Some(((hour * 60 + minute - offset) * 60 + second, fraction))
 }
 
 /// Formats a timestamp in UTC with milliseconds. A record may have any timestamp: one that is more than 260,000 years
@@ -138,6 +165,9 @@ mod tests {
             ("2013-01-01t05:15z", 1_357_017_300_000),
             ("2013-01-01T05", 1_357_016_400_000),
             ("1969-12-31T23:59:59.999Z", -1),
+            ("20130101T0515", 1_357_017_300_000),
+            ("20130101T061500,25+01", 1_357_017_300_250),
+            ("2013-01-01T05:15:00.0019999999", 1_357_017_300_001),
             ("2024-02-29", 1_709_164_800_000),
         ] {
             assert_eq!(parse(text), Some(millis), "{text}");
@@ -159,6 +189,12 @@ mod tests {
             "2013-01-01T05:",
             "2013-01-01 05:15 CET",
             "2013-01-01+01:00",
+            "2013-01-01T12:00,5",
+            "2013-01-01T12.30",
+            "2013-01-01T:05",
+            "2013-01-01TZ",
+            "2013-01-01T05:15:00:00",
+            "2013-01-01T0é",
         ] {
             assert_eq!(parse(text), None, "{text}");
         }

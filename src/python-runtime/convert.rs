@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use pyo3::exceptions::{PyTypeError, PyUserWarning};
+use pyo3::exceptions::{PyTypeError, PyUserWarning, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
@@ -277,6 +277,13 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         // Python would read the zone of a date as its time of day.
         if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
             return Err(refused());
+        }
+        // It would also read the fraction of an hour or a minute as that of a second.
+        let whole = digits.split_once(['.', ',']).map_or("", |(whole, _)| whole);
+        if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
+            return Err(PyValueError::new_err(format!(
+                "the timestamp is {digits:?}: only its seconds may have a fraction"
+            )));
         }
         // Python accepts more forms of ISO 8601, such as weeks.
         class.call_method1("fromisoformat", (text,)).map_err(|_| refused())?

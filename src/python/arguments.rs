@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_common::datetime::parse_nanos;
 use strandline_python_runtime::{kinds, spelling};
+use strandline_common::datetime::parse_micros;
 
 /// The converters of `python-runtime`. Each takes the name of a parameter and its argument.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Convert")]
@@ -77,9 +77,9 @@ impl Convert {
         kinds::numbers(name, value)
     }
 
-    /// Return the microseconds since 1970 of times in ISO 8601, and `None` for any other text.
+    /// Return the microseconds since 1970 of times in ISO 8601 or in milliseconds, and `None` for any other text.
     #[staticmethod]
     fn micros(texts: Vec<String>) -> Vec<Option<i64>> {
-        texts.iter().map(|text| i64::try_from(parse_nanos(text)?.div_euclid(1_000)).ok()).collect()
+        texts.iter().map(|text| parse_micros(text)).collect()
     }
 }

@@ -178,9 +178,17 @@ def test_forms_of_iso_8601() -> None:
         "20240102": noon.replace(hour=0),
         "2024-02-30T00:00:00Z": None,
         "2024-01-02T12:00,5": None,
+        "2024-01-02 12.30": None,
+        "1704196800000": noon,
+        "1704196800000.9": noon,
+        "-1.5": dt.datetime(1969, 12, 31, 23, 59, 59, 998_000, tzinfo=UTC),
+        "86400000": dt.datetime(1970, 1, 2, tzinfo=UTC),
+        "1704196800000000": None,
+        "+5": None,
+        None: None,
     }
     assert parse_times(pa.chunked_array([list(forms)])).to_pylist() == list(forms.values())
-    assert [parse_times(pa.chunked_array([[it]]))[0].as_py() for it in forms] == list(forms.values())
+    assert [parse_times(pa.chunked_array([[it]], pa.string()))[0].as_py() for it in forms] == list(forms.values())
 
 
 def test_a_rejected_row_has_the_text_of_its_time(cluster: sl.Cluster) -> None:

@@ -145,6 +145,12 @@ def test_the_zone_of_a_date_is_no_time_of_day(topic: sl.Topic) -> None:
         topic.scan(start="2013-01-01+09:00")
 
 
+@pytest.mark.parametrize("text", ["2013-01-01T12:00,5", "2013-01-01 12.30", "20130101T1200.5"])
+def test_only_seconds_have_a_fraction(topic: sl.Topic, text: str) -> None:
+    with pytest.raises(ValueError, match="ISO 8601"):
+        topic.scan(start=text)
+
+
 def test_head_and_tail_have_the_first_and_the_newest_rows(twenty: sl.Topic) -> None:
     assert twenty.head(3, value="json").to_polars()["n"].to_list() == [0, 2, 4]
     for rows in (0, 1, 3, 13, 99):
