@@ -4,7 +4,7 @@ Times are milliseconds since 1970. A lane's *clock* is the greatest time of its 
 pipeline that has written them. Its *frontier* is the start of the window of `clock - lateness`. A row before the
 frontier is late.
 
-The state is offsets and clocks. After a restart the rows from `oldest` on are added again, and get the same verdicts.
+The state is offsets and clocks. A restart adds the rows from `oldest` on again, and rejects the same ones.
 """
 
 from __future__ import annotations
@@ -110,8 +110,8 @@ class Lane:
     last: int = -1
     # The accepted rows that a later call needs, in the order of their offsets.
     held: list[pa.Table] = field(default_factory=list)
-    # The rows before this offset were judged before a restart.
-    judged: int = 0
+    # The rows before this offset were checked before a restart.
+    checked: int = 0
     # Its state before the restart, until those rows are all read again.
     saved: dict[str, Any] | None = None
     # How many rows were read since it is ahead of the slowest lane.
@@ -125,7 +125,7 @@ class Lane:
     @property
     def has_new_rows(self) -> bool:
         """Whether it has got rows that no earlier run has read."""
-        return self.last >= self.judged
+        return self.last >= self.checked
 
     @property
     def oldest(self) -> int:
@@ -156,7 +156,7 @@ class Lane:
         """Return the lane at its oldest needed row."""
         moves, span = [(offset, clock) for offset, clock in state["moves"]], tuple(state.get("span", (0, 0)))
         last = state.get("last", -1)
-        return cls(state["oldest"], state["clock"], moves, span, last, judged=state["next"], saved=state)
+        return cls(state["oldest"], state["clock"], moves, span, last, checked=state["next"], saved=state)
 
     def skip_margin(self, first: int) -> bool:
         """Continue at the offset `first`, if only rows of margins are before it. Return whether that is so."""
@@ -196,7 +196,7 @@ class Lane:
         offsets = rows[OFFSET].combine_chunks()
         return pc.and_(pc.greater_equal(offsets, self.span[0]), pc.less(offsets, self.span[1]))
 
-    def judge(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> tuple[Any, Any]:
+    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> tuple[Any, Any]:
         """Advance the clock. Return why each row is rejected, and the clock before it.
 
         The rows are in one chunk. `marks` are new watermarks, in ascending order.

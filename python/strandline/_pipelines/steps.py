@@ -122,7 +122,7 @@ class Steps:
                 table.read(self._table_ends(name))
             runner.check_state_topic()
             self.chores_at = runner.now()
-        lag = sum(max(0, end - max(lanes[key].next, lanes[key].judged)) for key, end in ends.items())
+        lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
         runner.report(lag=lag)
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
@@ -164,7 +164,7 @@ class Steps:
         lanes = self.windows.lanes
         share = max(1, self.spec.batch_rows // len(lanes))
         if self.windows.is_recovering:
-            unread = {key: (lane.next, min(lane.judged, ends[key])) for key, lane in lanes.items()}
+            unread = {key: (lane.next, min(lane.checked, ends[key])) for key, lane in lanes.items()}
         elif self.spec.window is None:
             unread = {
                 key: (self.merge.position(key, lane.next), min(targets[key], lane.next + share))
@@ -232,13 +232,13 @@ class Steps:
     def _drained(self, ends: dict[Key, int]) -> list[Key]:
         """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
         lanes = self.windows.lanes
-        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.judged]
+        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
         watermarks: dict[Key, int] = {}
         for name in {name for name, _ in candidates}:
             found = self.readers[name].bounds(isolation="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
-            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].judged)):
+            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
                 where = f"{self.spec.rows[key[0]].topic}-{key[1]}"
                 raise self.spec.needs_reset(f"it has read {where} up to offset {needed}, and that log ends at {end}")
         return [key for key in candidates if watermarks[key] == lanes[key].next]
@@ -384,7 +384,7 @@ class Steps:
         offsets: dict[tuple[str, int], int] = {}
         for (name, partition), lane in windows.lanes.items():
             key = (self.spec.rows[name].topic, partition)
-            read_to = max(lane.next, lane.judged)
+            read_to = max(lane.next, lane.checked)
             offsets[key] = min(read_to, offsets.get(key, read_to))
         marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet()
         for mark in marks.values():

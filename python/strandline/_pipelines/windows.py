@@ -130,7 +130,7 @@ class Windows:
     @property
     def is_recovering(self) -> bool:
         """Whether rows from before a restart are still missing."""
-        return any(lane.next < lane.judged for lane in self.lanes.values())
+        return any(lane.next < lane.checked for lane in self.lanes.values())
 
     @property
     def held_bytes(self) -> int:
@@ -208,7 +208,7 @@ class Windows:
             lane.clock = max(lane.clock, pc.max(lane.own(rows, plausible(rows)).fill_null(NEVER)).as_py())
         else:
             rows = rows.combine_chunks()
-            reasons, clocks = lane.judge(rows, self.spec.grid, self.spec.lateness, marks)
+            reasons, clocks = lane.check(rows, self.spec.grid, self.spec.lateness, marks)
             accepted = rows.drop_columns([it for it in rows.column_names if it.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
         has_rejected = reasons.null_count < len(reasons)
@@ -227,7 +227,7 @@ class Windows:
 
     def _reported(self, key: Key, rows: pa.Table) -> pa.Table | None:
         """Return the rejected rows that neither an earlier run nor another input of the same records reports."""
-        rows = rows.filter(pc.and_(rows[REASON].is_valid(), pc.greater_equal(rows[OFFSET], self.lanes[key].judged)))
+        rows = rows.filter(pc.and_(rows[REASON].is_valid(), pc.greater_equal(rows[OFFSET], self.lanes[key].checked)))
         if (first := self.spec.first_like(key[0])) != key[0]:
             rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
             if self.spec.rows[first].options.get("columns") == self.spec.rows[key[0]].options.get("columns"):
