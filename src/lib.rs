@@ -19,7 +19,7 @@
 //! | 1 | `common` | ids, the clock, transports, shutdown, page-aligned buffers | anything above |
 //! | 1 | `python-names` | for the bindings: each name in the Python package that they use | anything above |
 //! | 2 | `config` | each broker, topic and client key once: type, default, range, text, whether it may change | the code that reads it |
-//! | 2 | `json` | the one reader and the one writer of JSON text, and the rule for two types of values | Arrow, Python |
+//! | 2 | `json` | the one reader and the one writer of JSON text | Arrow, Python |
 //! | 2 | `metrics` | the table of all metrics, their counters and their text format | the code that counts |
 //! | 2 | `record` | views of batches and records, the builder, compression, CRC | I/O, async |
 //! | 2 | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes | disks, sockets |
@@ -32,7 +32,7 @@
 //! | 4 | `registry` | schemas of values in Avro, JSON Schema and Protobuf; a registry of them as a state machine | I/O, topics |
 //! | 4 | `metadata` | the cluster image and the records that change it: a pure state machine | I/O |
 //! | 4 | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them | brokers |
-//! | 5 | `columns` | JSON values as Arrow columns, and back; the column for values of several schemas | topics |
+//! | 5 | `columns` | JSON values as Arrow columns, and back; the one join of two types | topics |
 //! | 5 | `network` | what all clients of any Kafka cluster need: connections, metadata, offsets | logs, brokers |
 //! | 5 | `coordinator` | groups and transactions: pure state machines over their internal topics | sockets |
 //! | 5 | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller | handlers |

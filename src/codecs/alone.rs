@@ -140,7 +140,7 @@ pub fn by_schema<'a>(
             while let Some((mut rows, fields)) = waiting.pop() {
                 let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
                 let mut count = 0;
-                while count < rows.len() && builder.size() < PIECE {
+                while count < rows.len() && builder.size() < infer::PIECE {
                     builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));
                     count += 1;
                 }
@@ -173,9 +173,6 @@ pub fn by_schema<'a>(
     }
     Ok(groups)
 }
-
-/// How many bytes of cells are built at once.
-const PIECE: usize = 32 << 20;
 
 /// Returns a type that Iceberg and Parquet have too, within this many levels and lists: the others become text.
 fn for_table(kind: &DataType, levels: usize, lists: usize, is_row: bool) -> DataType {

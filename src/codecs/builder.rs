@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{Array, ArrayRef, new_null_array};
-use arrow_cast::cast;
-use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Fields, SchemaRef};
 use arrow_select::concat::concat;
 
 use strandline_record::Headers;
@@ -315,13 +314,7 @@ impl SchemaBuilder {
     /// Ends the part, and begins one for JSON or for anything else.
     fn turn(&mut self, to_json: bool) -> Result<(), ArrowError> {
         let next = match to_json {
-            true => {
-                let fields = self.wanted.fields().iter().map(|field| {
-                    let kind = types::of_json(field.data_type());
-                    field.as_ref().clone().with_data_type(kind)
-                });
-                Part::Json(Box::new(JsonBuilder::exact(&Schema::new(fields.collect::<Vec<_>>()), self.inferred)))
-            }
+            true => Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred))),
             false => Part::Cells(new_cells(self.wanted.fields())),
         };
         let part = std::mem::replace(&mut self.part, next);
@@ -370,12 +363,7 @@ impl SchemaBuilder {
                     parents.collect::<HashSet<_>>().into_iter().filter_map(|it| types::find(self.wanted.fields(), it));
                 self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
                 decoded.left_out.into_iter().for_each(|(field, rows)| count(&mut self.left_out, field, rows));
-                let columns = decoded.columns.into_iter().zip(self.wanted.fields());
-                let columns = columns.map(|(column, field)| match column.data_type() == field.data_type() {
-                    true => Ok(column),
-                    false => cast(&column, field.data_type()),
-                });
-                columns.collect::<Result<Vec<_>, _>>()?
+                decoded.columns
             }
         };
         self.parts.push(columns);

@@ -14,8 +14,9 @@ use arrow_array::{
 };
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
 use arrow_data::ArrayData;
-use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
+use arrow_schema::{ArrowError, DataType, Fields};
 
+use crate::given::children;
 use strandline_columns::types::Path;
 use strandline_columns::with_unique_keys;
 
@@ -318,8 +319,11 @@ impl Cells {
             }
             Store::Map(ends, keys, values) => {
                 let DataType::Map(entry, sorted) = &self.kind else { return Err(unexpected(&self.kind)) };
-                let fields = children(entry);
-                let entries = StructArray::try_new(fields, vec![keys.finish()?, values.finish()?], None)?;
+                let entries = StructArray::try_new(
+                    children(entry.data_type()).into(),
+                    vec![keys.finish()?, values.finish()?],
+                    None,
+                )?;
                 Arc::new(with_unique_keys(MapArray::try_new(entry.clone(), offsets(ends)?, entries, nulls, *sorted)?)?)
             }
             Store::Struct(columns) => {
@@ -328,13 +332,6 @@ impl Cells {
                 Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, self.len)?)
             }
         })
-    }
-}
-
-fn children(entry: &FieldRef) -> Fields {
-    match entry.data_type() {
-        DataType::Struct(fields) => fields.clone(),
-        _ => Fields::empty(),
     }
 }
 

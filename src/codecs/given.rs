@@ -8,7 +8,8 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field, FieldRef};
-use strandline_columns::types::{flat, item_of, joined, with_children};
+use strandline_columns::join::joined;
+use strandline_columns::types::{flat, item_of, with_children};
 
 /// The key in the metadata of a column that says what its cells were. `python/strandline/_sending/frames.py` sets it.
 const CELLS: &str = "strandline.cells";

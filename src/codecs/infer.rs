@@ -22,7 +22,8 @@ use crate::decoded::{KEY, VALUE};
 use crate::json_schema::marks::Marks;
 use crate::plan::AsJson;
 use crate::{SchemaBuilder, debezium, json_schema};
-use strandline_columns::types::{join_fields, joined_fields, retyped, widened, wider, with_children};
+use strandline_columns::join::{joined_fields, joined_messages};
+use strandline_columns::types::{retyped, widened, wider, with_children};
 use strandline_columns::{Inference, Inferred};
 use strandline_registry::client::Registered;
 
@@ -132,7 +133,8 @@ impl<'a> Sample<'a> {
             Parsed::Avro(_) => avro_columns(&of_avro.take()?, form),
             _ => columns(parsed, indexes, form),
         });
-        let fields = each.chain(self.declared.clone()).reduce(|one, other| join_fields(&one, &other, is_protobuf))?;
+        let join = if is_protobuf { joined_messages } else { joined_fields };
+        let fields = each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?;
         // A string of JSON in a column of another language's bytes would count as hexadecimal digits.
         let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, Parsed::Json(_))).count();
         let is_mixed = form != Form::Debezium && of_json > 0 && of_json < all.len();

@@ -1,6 +1,6 @@
 //! Infers the columns for JSON values.
 //!
-//! The type of a column is the [join](Type::join) of the types of its values, so it does not depend on their order:
+//! The type of a column is the [join](crate::join) of the types of its values, so it does not depend on their order:
 //!
 //! | values, besides nulls | type |
 //! |---|---|
@@ -17,13 +17,14 @@
 //! occurs twice in an object, only its last value counts, as for most JSON parsers.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
-use arrow_schema::{DataType, Field, FieldRef, Fields, Schema};
+use arrow_schema::{DataType, Field, Fields, Schema};
 use strandline_json::raw::{self, Member};
 use strandline_json::{Type, number};
 
 use crate::cells::is_unreadable;
+use crate::join::join_json;
+use crate::types::with_children;
 use crate::values::{column_name, data};
 
 /// A struct may have this many cells for each byte of the records, and this many in any case. Otherwise it is a map.
@@ -148,7 +149,7 @@ impl Kind {
             _ => {}
         }
         self.has_negative |= value.starts_with(b"-");
-        self.own = self.own.join(own).unwrap_or(Type::Json);
+        self.own = join_json(self.own, own).unwrap_or(Type::Json);
     }
 
     fn see_object(&mut self, members: &[Member<'_>], level: usize) {
@@ -226,11 +227,5 @@ impl Kind {
 /// Returns the type of a column for readers that cannot start again when a field gets its first value: a field without
 /// values is text, which fits any value.
 pub fn settled(data_type: &DataType) -> DataType {
-    let field = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(settled(field.data_type())));
-    match data_type {
-        DataType::Null => DataType::Utf8,
-        DataType::List(item) => DataType::List(field(item)),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(field).collect()),
-        other => other.clone(),
-    }
+    if data_type.is_null() { DataType::Utf8 } else { with_children(data_type, |_, field| settled(field.data_type())) }
 }

@@ -3,7 +3,8 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `infer` | the columns for JSON values: [`Inference`] |
-//! | [`types`] | the column for values of several schemas |
+//! | [`join`] | the one rule for two types in a column |
+//! | [`types`] | builds and changes the types of columns |
 //! | `decoder`, `cells` | from values to columns: [`JsonBuilder`] |
 //! | `scalars`, `moment` | the exact numbers, dates and times in such values |
 //! | `values` | what is in front of a value, and why one is no object |
@@ -15,6 +16,7 @@ mod cells;
 mod decoder;
 pub mod encoder;
 mod infer;
+pub mod join;
 mod maps;
 mod modes;
 mod moment;

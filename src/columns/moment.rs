@@ -8,16 +8,13 @@ use arrow_cast::parse::{string_to_datetime, string_to_time_nanoseconds};
 use arrow_schema::TimeUnit;
 use strandline_common::datetime;
 
+use crate::types::per_second;
+
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the number of nanoseconds in a unit.
 fn nanos(unit: TimeUnit) -> i128 {
-    match unit {
-        TimeUnit::Second => NANOS,
-        TimeUnit::Millisecond => 1_000_000,
-        TimeUnit::Microsecond => 1_000,
-        TimeUnit::Nanosecond => 1,
-    }
+    NANOS / i128::from(per_second(unit))
 }
 
 /// Converts nanoseconds to another unit.

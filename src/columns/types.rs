@@ -1,15 +1,4 @@
-//! The types of columns for values of several schemas.
-//!
-//! | values | column |
-//! |---|---|
-//! | integers of several sizes; integers and floating point numbers | the larger type; float64 |
-//! | numbers, of which some schemas say that they are times | times |
-//! | times in several units, decimals of several scales | the finer unit, the larger scale |
-//! | texts and names of an enum | text |
-//! | uint64 and signed integers | a decimal of 20 digits |
-//! | in Protobuf: booleans and integers; single and repeated values | the integer; a list |
-//! | records | the fields of all of them |
-//! | anything else | text; what is no text is written as JSON |
+//! Builds and changes the types of columns.
 //!
 //! A type may be too small for some values of its schema, such as nanoseconds for the year 9999. If a topic has such a
 //! value, the column gets the next type that [`wider`] names.
@@ -198,88 +187,6 @@ pub fn names() -> DataType {
     DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
 }
 
-/// Returns the type that takes the values of both.
-pub fn joined(one: &DataType, other: &DataType) -> DataType {
-    join(one, other, false)
-}
-
-fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
-    let joined = |one: &DataType, other: &DataType| join(one, other, is_protobuf);
-    use DataType::{
-        Binary, Boolean, Date32, Decimal128, Dictionary, FixedSizeBinary, Float32, Float64, Int32, Int64, List, Map,
-        Null, Struct, Time32, Time64, Timestamp, UInt32, UInt64, Utf8,
-    };
-    let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
-    let is_float = |kind: &DataType| matches!(kind, Float32 | Float64);
-    match (one, other) {
-        (one, other) if one == other => one.clone(),
-        (Null, other) | (other, Null) => other.clone(),
-        (Int32, Int64 | UInt32) | (Int64 | UInt32, Int32) | (UInt32, Int64) | (Int64, UInt32) => Int64,
-        (UInt32, UInt64) | (UInt64, UInt32) => UInt64,
-        (Int32 | Int64, UInt64) | (UInt64, Int32 | Int64) => Decimal128(20, 0),
-        (Boolean, kind) | (kind, Boolean) if is_protobuf && is_integer(kind) => kind.clone(),
-        (kind @ Decimal128(..), other) | (other, kind @ Decimal128(..))
-            if is_protobuf && (is_integer(other) || *other == Boolean) =>
-        {
-            kind.clone()
-        }
-        (one, other) if is_float(one) && (is_float(other) || is_integer(other)) => Float64,
-        (one, other) if is_integer(one) && is_float(other) => Float64,
-        (Int32, kind @ (Date32 | Time32(_))) | (kind @ (Date32 | Time32(_)), Int32) => kind.clone(),
-        (Int32 | Int64, kind @ (Timestamp(..) | Time64(_))) | (kind @ (Timestamp(..) | Time64(_)), Int32 | Int64) => {
-            kind.clone()
-        }
-        (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
-            Timestamp(*one.max(other), zone.clone())
-        }
-        (Time32(_), kind @ Time64(_)) | (kind @ Time64(_), Time32(_)) => kind.clone(),
-        (Time64(one), Time64(other)) => Time64(*one.max(other)),
-        (Decimal128(p, s), Decimal128(q, t)) => {
-            let scale = *s.max(t);
-            let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
-            Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
-        }
-        (Binary, FixedSizeBinary(_))
-        | (FixedSizeBinary(_), Binary | FixedSizeBinary(_))
-        | (Utf8, Binary)
-        | (Binary, Utf8) => Binary,
-        (Dictionary(..), Utf8) | (Utf8, Dictionary(..)) => Utf8,
-        (List(one), List(other)) => list(joined(one.data_type(), other.data_type())),
-        (Map(one, _), Map(other, _)) => match (one.data_type(), other.data_type()) {
-            (Struct(one), Struct(other)) if one.len() == 2 && other.len() == 2 => {
-                map(joined(one[0].data_type(), other[0].data_type()), joined(one[1].data_type(), other[1].data_type()))
-            }
-            _ => Utf8,
-        },
-        (Map(..), _) | (_, Map(..)) => Utf8,
-        (List(item), single) | (single, List(item)) if is_protobuf => list(joined(item.data_type(), single)),
-        (Struct(one), Struct(other)) => Struct(join_fields(one, other, is_protobuf)),
-        _ => Utf8,
-    }
-}
-
-/// Returns the fields of both, those of `one` first.
-pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
-    join_fields(one, other, false)
-}
-
-/// Returns the fields of both like [`joined_fields`]; with `is_protobuf`, also by the rules for Protobuf.
-pub fn join_fields(one: &Fields, other: &Fields, is_protobuf: bool) -> Fields {
-    merge_fields(one, other, |one, other| join(one, other, is_protobuf))
-}
-
-/// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
-pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
-    let (mut fields, known) = (one.to_vec(), by_name(one));
-    for new in other {
-        match known.get(new.name().as_str()) {
-            Some(at) => fields[*at] = retyped(&one[*at], merge(one[*at].data_type(), new.data_type())),
-            None => fields.push(new.clone()),
-        }
-    }
-    fields.into()
-}
-
 /// Returns how many of a unit a second has.
 pub fn per_second(unit: TimeUnit) -> i64 {
     match unit {
@@ -294,23 +201,10 @@ pub fn per_second(unit: TimeUnit) -> i64 {
 /// are no views within lists, maps and structs, because pandas cannot use them.
 pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
     let within = if binary == Binary::View { Binary::Small } else { binary };
-    let inner = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(laid_out(field.data_type(), within)));
     match kind {
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => binary.text(),
         DataType::Binary | DataType::LargeBinary | DataType::BinaryView => binary.bytes(),
-        DataType::List(item) => DataType::List(inner(item)),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
-        DataType::Map(entry, sorted) => DataType::Map(inner(entry), *sorted),
-        kind => kind.clone(),
-    }
-}
-
-/// Returns the type in which JSON is read for a column, before it is cast.
-pub fn of_json(kind: &DataType) -> DataType {
-    match kind {
-        // The decoder of plain objects has only this type of text.
-        DataType::Dictionary(..) | DataType::Utf8View => DataType::Utf8,
-        kind => with_children(kind, |_, field| of_json(field.data_type())),
+        kind => with_children(kind, |_, field| laid_out(field.data_type(), within)),
     }
 }
 
@@ -335,57 +229,5 @@ pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
         };
         path.push(index);
         kind = inner.data_type().clone();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_column_takes_the_values_of_all_schemas() {
-        let time = |unit| DataType::Timestamp(unit, Some("UTC".into()));
-        for (one, other, expected) in [
-            (DataType::Int32, DataType::Int64, DataType::Int64),
-            (DataType::Int64, DataType::Float32, DataType::Float64),
-            (DataType::Null, DataType::Utf8, DataType::Utf8),
-            (DataType::Int64, time(TimeUnit::Millisecond), time(TimeUnit::Millisecond)),
-            (time(TimeUnit::Microsecond), time(TimeUnit::Millisecond), time(TimeUnit::Microsecond)),
-            (DataType::Decimal128(10, 2), DataType::Decimal128(6, 4), DataType::Decimal128(12, 4)),
-            (names(), DataType::Utf8, DataType::Utf8),
-            (DataType::Int32, DataType::Utf8, DataType::Utf8),
-            (list(DataType::Int32), list(DataType::Int64), list(DataType::Int64)),
-            (list(DataType::Int32), DataType::Int32, DataType::Utf8),
-        ] {
-            assert_eq!(joined(&one, &other), expected, "{one} {other}");
-            assert_eq!(joined(&other, &one), expected, "{other} {one}");
-        }
-    }
-
-    #[test]
-    fn a_join_is_symmetric_and_takes_both_types_again() {
-        use DataType::*;
-        let time = |unit| Timestamp(unit, None);
-        let single =
-            [Null, Boolean, Int32, Int64, UInt32, Float32, Float64, Utf8, Date32, Decimal128(9, 2), Decimal128(5, 4)];
-        let single = single.into_iter().chain([time(TimeUnit::Millisecond), time(TimeUnit::Nanosecond), names()]);
-        let record = |kind| Struct(vec![field("a", kind)].into());
-        let all: Vec<_> =
-            single.flat_map(|it| [list(it.clone()), map(Utf8, it.clone()), record(it.clone()), it]).collect();
-        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
-            let both = joined(one, other);
-            assert_eq!([&joined(other, one), &joined(&both, one), &joined(&both, &Null)], [&both; 3], "{one} {other}");
-        }
-    }
-
-    #[test]
-    fn records_have_the_fields_of_all_schemas() {
-        let fields = |names: &[(&str, DataType)]| -> Fields {
-            names.iter().map(|(name, kind)| field(name, kind.clone())).collect()
-        };
-        let one = fields(&[("a", DataType::Int32), ("b", DataType::Utf8)]);
-        let other = fields(&[("c", DataType::Utf8), ("a", DataType::Int64)]);
-        let expected = fields(&[("a", DataType::Int64), ("b", DataType::Utf8), ("c", DataType::Utf8)]);
-        assert_eq!(joined_fields(&one, &other), expected);
     }
 }

@@ -3,7 +3,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`schema`] | columns, their types, and the same types in Arrow |
-//! | [`fields`] | from the fields of values to columns, and how columns change with them |
+//! | [`fields`] | which column has which field of the values, and the names of columns |
 //! | [`metadata`] | the metadata of a table: versions of its columns, snapshots, properties; each commit makes a new one |
 //! | [`manifest`] | the lists of data files |
 //! | [`merges`] | which small data files become one |

@@ -6,7 +6,7 @@
 //! | `search` | finding digits, quotes and names several bytes at a time |
 //! | [`raw`] | the parts of objects and lists as they were written |
 //! | [`number`] | parsing numbers without loss |
-//! | `types` | the type of a value, and of a column for several: [`Type`] |
+//! | `types` | the type of a value: [`Type`] |
 //! | [`write`](mod@write) | writing numbers, texts and bytes |
 //! | [`time`] | writing dates, times and durations; the unit that a number suggests |
 

@@ -1,5 +1,4 @@
-//! The type of a JSON value, and the rule for two types in one column. Scans and Iceberg tables differ only in their answer
-//! to a conflict: text, or a second column.
+//! The type of a JSON value.
 
 use crate::number;
 
@@ -59,39 +58,11 @@ impl Type {
             Err(_) => Type::Json,
         }
     }
-
-    /// Returns the type that holds the values of both exactly; `None` if they conflict.
-    #[inline]
-    pub fn join(self, other: Type) -> Option<Type> {
-        use Type::{Double, Long, Small, Unknown, Unsigned};
-        match (self, other) {
-            _ if self == other => Some(self),
-            (Unknown, _) | (Small, Long | Unsigned | Double) | (Long, Unsigned) => Some(other),
-            (_, Unknown) | (Long | Unsigned | Double, Small) | (Unsigned, Long) => Some(self),
-            _ => None,
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::Type::{self, *};
-
-    #[test]
-    fn a_join_depends_neither_on_the_order_nor_on_repetitions() {
-        let all = [Unknown, Boolean, Small, Long, Unsigned, Double, Text, List, Object, Json, Other];
-        for a in all {
-            assert_eq!((a.join(a), a.join(Unknown)), (Some(a), Some(a)));
-            for (b, c) in all.into_iter().flat_map(|b| all.map(|c| (b, c))) {
-                assert_eq!(a.join(b), b.join(a));
-                assert_eq!(
-                    a.join(b).and_then(|ab| ab.join(c)),
-                    b.join(c).and_then(|bc| a.join(bc)),
-                    "{a:?} {b:?} {c:?}"
-                );
-            }
-        }
-    }
 
     #[test]
     fn a_number_has_the_first_type_that_holds_it() {

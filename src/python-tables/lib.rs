@@ -4,6 +4,7 @@ pub mod arrow_input;
 pub mod batches;
 pub(crate) mod capsules;
 pub mod data_dir;
+pub mod join;
 pub(crate) mod null_columns;
 pub mod origin;
 pub(crate) mod pickling;

@@ -202,12 +202,12 @@ enum Shown {
 }
 
 /// Serializes a schema in Arrow's stream format.
-fn schema_bytes(schema: &Schema) -> Result<Vec<u8>, ArrowError> {
+pub(crate) fn schema_bytes(schema: &Schema) -> Result<Vec<u8>, ArrowError> {
     let mut writer = StreamWriter::try_new(Vec::new(), schema)?;
     writer.finish()?;
     writer.into_inner()
 }
 
-fn schema(bytes: &[u8]) -> Result<Schema, ArrowError> {
+pub(crate) fn schema(bytes: &[u8]) -> Result<Schema, ArrowError> {
     Ok(StreamReader::try_new(bytes, None)?.schema().as_ref().clone())
 }

@@ -82,6 +82,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_tables::data_dir::{DataDir, DataDirTopic, open_log};
     #[pymodule_export]
+    use strandline_python_tables::join::_join_types;
+    #[pymodule_export]
     use strandline_python_tables::scan::NativeScan;
     #[pymodule_export]
     use strandline_python_tables::stream::NativeStream;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field as ArrowField, Fields};
+use strandline_columns::join::join_json;
 use strandline_iceberg::schema::{Field, Ids, Plain, Type};
 pub(super) use strandline_json::Type as Leaf;
 use strandline_json::raw;
@@ -57,7 +58,7 @@ impl Class {
             (Leaf::Unknown, _) if self.lists <= other.lists => Some(other),
             (_, Leaf::Unknown) if other.lists <= self.lists => Some(self),
             _ if self.lists != other.lists => None,
-            (own, other) => own.join(other).map(|leaf| Class { leaf, ..self }),
+            (own, other) => join_json(own, other).map(|leaf| Class { leaf, ..self }),
         }
     }
 

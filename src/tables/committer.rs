@@ -16,7 +16,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::fields::FieldColumns;
 use strandline_iceberg::metadata::{FIELDS, Partitioning, TableMetadata};
-use strandline_iceberg::schema::{Field, Ids, Plain, Schema, Type};
+use strandline_iceberg::schema::{Field, Plain, Schema, Type};
 use tokio::runtime::Handle;
 
 use super::fill::{Columns, Files, Filled, Filling, Uploads, Values};
@@ -57,12 +57,12 @@ fn new_table(location: String, fields: &[(&str, DataType)], by: Partitioning, no
         Field::plain(4, "key", false, Plain::Binary),
         headers,
     ];
-    let (mut schema, mut ids, mut columns) = (Schema { id: 0, fields: own }, Ids { last: 9 }, FieldColumns::default());
+    let mut columns = Columns { schema: Schema { id: 0, fields: own }, ids: 9, fields: FieldColumns::default() };
     for (name, kind) in fields {
-        columns.column(name, kind, &mut schema, &mut ids);
+        columns.column(name, kind);
     }
-    let mut table = TableMetadata::new(rand::random(), location, schema, ids.last, by, now);
-    table.properties.insert(FIELDS.to_owned(), columns.to_text());
+    let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, by, now);
+    table.properties.insert(FIELDS.to_owned(), columns.fields.to_text());
     table
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `committer` | commits a topic's new records |
 //! | `fill` | from records to data files |
-//! | `values`, `router`, `classes` | from values to columns |
+//! | `values`, `typed`, `router`, `classes` | from values to columns |
 //! | `holding` | makes compaction and retention wait for the tables |
 //! | `source` | the records, from this broker's logs or from other leaders |
 //! | `table` | one table, and how it changes |
@@ -30,6 +30,7 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod upkeep;
 mod values;
 

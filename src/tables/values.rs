@@ -13,7 +13,6 @@ use strandline_arrow::ScanError;
 use strandline_arrow::schema::Column;
 use strandline_codecs::alone::{Group, by_schema};
 use strandline_columns as json;
-use strandline_iceberg::schema::Ids;
 
 use super::classes::{MAX_DEPTH, most_lists};
 use super::fill::{Files, Uploads, Values};
@@ -75,13 +74,7 @@ impl Writing<'_> {
 
     /// Returns the id of each field's column, which is added if there is none.
     fn columns_of(&mut self, fields: &Fields) -> Vec<Option<i32>> {
-        let columns = &mut self.files.columns;
-        let mut ids = Ids { last: columns.ids };
-        let found =
-            fields.iter().map(|it| columns.fields.column(it.name(), it.data_type(), &mut columns.schema, &mut ids));
-        let found = found.collect();
-        columns.ids = ids.last;
-        found
+        fields.iter().map(|field| self.files.columns.column(field.name(), field.data_type())).collect()
     }
 
     fn typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {

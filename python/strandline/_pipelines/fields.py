@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import reduce
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from strandline._pipelines.specs import OF_RECORDS
+from strandline._pipelines.times import is_text
 from strandline._sending.frames import written
+from strandline._strandline import _join_types
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
 # The names of the fields that lead to a value within objects and lists.
 Path = tuple[str, ...]
@@ -48,16 +51,22 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known
     if pa.types.is_struct(known) and pa.types.is_struct(found):
-        new = {it.name: it.type for it in found}
+        new = {it.name: it for it in found}
         kept = {it.name: it.type for it in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
-        old = [it.with_type(joined(it.type, new.pop(it.name, pa.null()), kept.get(it.name), grows)) for it in known]
-        return pa.struct([*old, *(new.items() if grows else ())])
+        old = [it.with_type(joined(it.type, new.pop(it.name, it).type, kept.get(it.name), grows)) for it in known]
+        return pa.struct([*old, *(new.values() if grows else ())])
     if pa.types.is_list(known) and pa.types.is_list(found):
         item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
         return pa.list_(joined(known.value_type, found.value_type, item, grows))
     if fixed is not None and not pa.types.is_null(fixed):
         return known
-    return pa.float64() if {known, found} == {pa.int64(), pa.float64()} else pa.string()
+    if (both := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
+        return pa.ipc.read_schema(pa.py_buffer(both)).field(0).type
+    # The answer of a pipeline to a conflict. It covers the layouts, such as large_string, that the join does not know.
+    with suppress(*_NO_COMMON_TYPE):
+        schemas = [pa.schema({"": kind}) for kind in (known, found)]
+        return pa.unify_schemas(schemas, promote_options="permissive").field(0).type
+    return pa.string()
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -89,15 +98,15 @@ def with_floats(fields: pa.Schema, chosen: Collection[Path]) -> pa.Schema:
     return pa.schema(changed(pa.struct(fields), ()))
 
 
-def as_text(kind: pa.DataType) -> pa.DataType:
-    """Return a type with text for each part that has had no value, as a scan shows it."""
+def as_text(kind: pa.DataType, is_chosen: Callable[[pa.DataType], bool] = pa.types.is_null) -> pa.DataType:
+    """Return a type with text for each chosen part: by default those that have had no value, as a scan shows them."""
     if pa.types.is_struct(kind):
-        return pa.struct([it.with_type(as_text(it.type)) for it in kind])
+        return pa.struct([it.with_type(as_text(it.type, is_chosen)) for it in kind])
     if pa.types.is_list(kind):
-        return pa.list_(kind.value_field.with_type(as_text(kind.value_type)))
+        return pa.list_(kind.value_field.with_type(as_text(kind.value_type, is_chosen)))
     if pa.types.is_large_list(kind):
-        return pa.large_list(kind.value_field.with_type(as_text(kind.value_type)))
-    return pa.string() if pa.types.is_null(kind) else kind
+        return pa.large_list(kind.value_field.with_type(as_text(kind.value_type, is_chosen)))
+    return pa.string() if is_chosen(kind) else kind
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
@@ -123,28 +132,26 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
         cells = pa.concat_arrays([cells])
         items = _converted(cells.values, kind.value_type)
         return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
-    if pa.types.is_nested(cells.type) or "binary" in str(cells.type):
+    if is_text(kind) and (pa.types.is_nested(cells.type) or "binary" in str(cells.type)):
         return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
     return cells.cast(kind)
 
 
 def concat(tables: list[pa.Table]) -> pa.Table:
     """Join tables of one input. Later rows may have more or wider columns; if no type holds all values, text does."""
-    with suppress(*_NO_COMMON_TYPE):
-        return pa.concat_tables(tables, promote_options="permissive")
-    for name in {name for table in tables for name in table.column_names}:
-        parts = [table.select([name]) for table in tables if name in table.column_names]
-        with suppress(*_NO_COMMON_TYPE):
-            pa.concat_tables(parts, promote_options="permissive")
-            continue
-        kind = pa.null()
-        for part in parts:
-            kind = joined(kind, part.field(0).type)
-        try:
-            tables = [_with_type(table, name, kind) for table in tables]
-        except _NO_COMMON_TYPE:
-            tables = [_with_type(table, name, pa.string()) for table in tables]
-    return pa.concat_tables(tables, promote_options="permissive")
+    with suppress(pa.ArrowInvalid):
+        return pa.concat_tables(tables)
+    kinds: dict[str, list[pa.DataType]] = {}
+    for field in (field for table in tables for field in table.schema):
+        kinds.setdefault(field.name, []).append(field.type)
+    for name, own in kinds.items():
+        if len(distinct := dict.fromkeys(own)) > 1:
+            kind = reduce(joined, distinct)
+            try:
+                tables = [_with_type(table, name, kind) for table in tables]
+            except _NO_COMMON_TYPE:
+                tables = [_with_type(table, name, pa.string()) for table in tables]
+    return pa.concat_tables(tables, promote_options="default")
 
 
 def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:

@@ -13,7 +13,17 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
-from strandline._pipelines.fields import column_names, concat, conformed, joined, leaf_types, leaves, paths, with_floats
+from strandline._pipelines.fields import (
+    as_text,
+    column_names,
+    concat,
+    conformed,
+    joined,
+    leaf_types,
+    leaves,
+    paths,
+    with_floats,
+)
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline._pipelines.times import is_text
@@ -227,10 +237,12 @@ class Reader:
             self.fields = self._fixed = found
         else:
             kinds = [pa.struct(it) for it in (self.fields, found, self._fixed)]
-            fields = pa.schema(joined(kinds[0], kinds[1], kinds[2]))
-            if len([*paths(fields)]) > len([*paths(self._fixed)]) + MAX_ADDED:
-                fields = pa.schema(joined(kinds[0], kinds[1], kinds[2], grows=False))
+            both = joined(kinds[0], kinds[1], kinds[2])
+            if len([*paths(both)]) > len([*paths(self._fixed)]) + MAX_ADDED:
+                both = joined(kinds[0], kinds[1], kinds[2], grows=False)
                 self._leave_out(f"its values have more than {MAX_ADDED} new fields: give the input a schema")
+            # A scan of JSON has no decimals, which are the join of int64 and uint64.
+            fields = pa.schema(as_text(both, pa.types.is_decimal))
             if changed := [it.name for it in fields if it not in list(self.fields)]:
                 LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields

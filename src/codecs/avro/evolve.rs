@@ -8,7 +8,7 @@ use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
 use crate::avro::write::Change;
-use strandline_columns::types::flat;
+use strandline_columns::types::{flat, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
 /// another one, the reason is returned too.
@@ -161,12 +161,10 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
         List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
             json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path, taken)?)})
         }
-        Map(entry, _) => match entry.data_type() {
-            Struct(pair) if pair.len() == 2 => {
-                json!({"type": "map", "values": or_null(avro_type(pair[1].data_type(), "value", &path, taken)?)})
-            }
-            _ => return Err(format!("column {column:?} is a map without pairs")),
-        },
+        kind @ Map(..) => {
+            let (_, values) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
+            json!({"type": "map", "values": or_null(avro_type(values, "value", &path, taken)?)})
+        }
         Struct(fields) => {
             let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path, taken)?;
             json!({"type": "record", "name": path, "fields": fields})

@@ -24,7 +24,8 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use crate::decoded::VALUE;
 use crate::logical::Logical;
-use strandline_columns::types::{Around, field, joined, joined_fields, list, map, marked, names};
+use strandline_columns::join::{joined, joined_fields};
+use strandline_columns::types::{Around, field, list, map, marked, names};
 
 /// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
 /// has that name, and otherwise empty.

@@ -10,6 +10,7 @@ use arrow_schema::{DataType, Fields};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use strandline_registry::document::Document;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::debezium::{NO_CHANGE, OPERATION, UPDATE};
@@ -46,8 +47,7 @@ pub(crate) enum Connect {
 impl Connect {
     /// Returns the type of the rows in a schema of `JsonConverter`.
     fn of_envelope(schema: &[u8]) -> Decoded<Connect> {
-        let schema: Value = serde_json::from_slice(schema).map_err(|_| "its schema is no JSON")?;
-        Ok(Connect::of(&schema, 0).row())
+        Ok(Connect::of(Document::parse(schema).map_err(|_| "its schema is no JSON")?.root(), 0).row())
     }
 
     fn of(schema: &Value, depth: usize) -> Connect {
@@ -212,7 +212,7 @@ impl Connect {
                 out.extend_from_slice(decimal(&bytes()?, *scale)?.as_bytes());
             }
             (Connect::Logical(logical @ (Logical::Date | Logical::Time(_) | Logical::Timestamp(..))), _) => {
-                match integer(value) {
+                match str::from_utf8(value).ok().and_then(|text| text.parse().ok()) {
                     Some(number) => text(&logical.shown(number)?, out, 1),
                     None => out.extend_from_slice(value),
                 }
@@ -224,10 +224,6 @@ impl Connect {
 }
 
 const NO_JSON: &str = "it is no JSON";
-
-fn integer(value: &[u8]) -> Option<i64> {
-    str::from_utf8(value).ok()?.parse().ok()
-}
 
 /// Flattens changes.
 #[derive(Debug, Default)]

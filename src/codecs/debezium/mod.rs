@@ -24,7 +24,8 @@ use crate::cells::{Cells, Store};
 use crate::decoded::Decoded;
 use crate::logical::Logical;
 use crate::{avro, protobuf};
-use strandline_columns::types::{joined_fields, marked, range_of};
+use strandline_columns::join::joined_fields;
+use strandline_columns::types::{marked, range_of};
 
 pub(crate) const OPERATION: &str = "op";
 /// The operation whose row before the change is outdated, even if the change lacks the row after it.

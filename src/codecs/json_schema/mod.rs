@@ -21,9 +21,8 @@ use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
-use strandline_columns::types::{
-    Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
-};
+use strandline_columns::join::{joined, joined_fields, merge_fields};
+use strandline_columns::types::{Around, MAX_DIGITS, field, list, map, marked, retyped, with_children};
 use strandline_columns::{column_name, settled};
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
@@ -216,7 +215,7 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
         let Some(Value::Array(schemas)) = object.get(keyword) else { continue };
         let own = properties(schema, node, around).map(DataType::Struct);
         let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own);
-        return kinds.reduce(|one, other| join(&one, &other, all)).unwrap_or(DataType::Utf8);
+        return kinds.reduce(|one, other| combined(&one, &other, all)).unwrap_or(DataType::Utf8);
     }
     match object.get("type") {
         Some(Value::String(name)) => named(schema, node, name, around),
@@ -256,8 +255,8 @@ fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) 
     }
 }
 
-/// Joins two types; objects that must keep both schemas have the fields of both.
-fn join(one: &DataType, other: &DataType, all: bool) -> DataType {
+/// Returns the column for two choices, or with `all` for two conditions that each value keeps.
+fn combined(one: &DataType, other: &DataType, all: bool) -> DataType {
     match (one, other) {
         // A condition without a type, such as a pattern.
         (DataType::Utf8, kind) | (kind, DataType::Utf8) if all => kind.clone(),

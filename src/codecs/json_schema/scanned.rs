@@ -17,6 +17,7 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
+use crate::given::children;
 use crate::json_schema::marks::{Mark, only_value};
 use crate::json_schema::write::{MAX_PARTS, parts, types};
 use crate::json_schema::{described, is_single, is_untyped};
@@ -102,10 +103,7 @@ impl<'a> Texts<'a> {
             let texts = Texts::of(schema, &|| within(schema, &nodes(), &get), kind, column, is_scanned)?;
             Some(Texts::Each(Box::new(texts)))
         };
-        let last = |entries: &Field| match entries.data_type() {
-            DataType::Struct(pair) => pair.last().cloned(),
-            _ => None,
-        };
+        let last = |entries: &Field| children(entries.data_type()).pop();
         match (kind, &flat(column.data_type())) {
             (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => {
                 let is_any = match kind {

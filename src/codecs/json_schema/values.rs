@@ -17,6 +17,7 @@ use strandline_registry::json::validate::Validator;
 use crate::decoded::VALUE;
 use crate::json_schema::{STRING, described, is_untyped};
 use strandline_columns::column_name;
+use strandline_columns::types::pair_of;
 use strandline_json::raw::{self, is_json};
 
 /// What a schema has at one place.
@@ -87,11 +88,9 @@ impl Preparer {
                 Expected::Typed => Expected::Typed,
                 item => Expected::List(Box::new(item)),
             },
-            DataType::Map(entry, _) => match entry.data_type() {
-                DataType::Struct(pair) => Expected::Map(Box::new(self.expected(pair[1].data_type(), name))),
-                _ => Expected::Typed,
-            },
-            _ => Expected::Typed,
+            kind => {
+                pair_of(kind).map_or(Expected::Typed, |(_, value)| Expected::Map(Box::new(self.expected(value, name))))
+            }
         }
     }
 

@@ -11,8 +11,7 @@ use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
 use crate::protobuf::types::special;
-use strandline_columns::types::flat;
-use strandline_columns::types::{item_of, pair_of};
+use strandline_columns::types::{flat, item_of, pair_of};
 
 /// The names and types of a frame's columns, or of a struct's fields.
 pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
@@ -194,16 +193,13 @@ fn field_type(
                 (_, kind) => Ok((Some(Label::Repeated), kind)),
             }
         }
-        Map(entry, _) => {
-            let Struct(pair) = entry.data_type() else {
-                return Err(format!("column {column:?} is a map without pairs"));
-            };
-            let [key, value] = &pair[..] else { return Err(format!("column {column:?} is a map without pairs")) };
-            let key = field_type(message, column, key.data_type(), added)?.1;
+        kind @ Map(..) => {
+            let (key, value) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
+            let key = field_type(message, column, key, added)?.1;
             let FieldType::Scalar(key) = key else {
                 return Err(format!("column {column:?} is a map whose keys are neither texts nor numbers"));
             };
-            match field_type(message, column, value.data_type(), added)? {
+            match field_type(message, column, value, added)? {
                 (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
                     Err(format!("column {column:?} has lists in a map, which Protobuf lacks: put each into a struct"))
                 }

@@ -39,12 +39,6 @@ pub fn is_same_name(reader: &Named, writer: &Named) -> bool {
     reader.name.name == writer.name.name || reader.aliases.contains(&writer.name)
 }
 
-/// Returns the field of the writer that a field of the reader takes its values from.
-pub fn written_field<'a>(field: &Field, writer: &'a Record) -> Option<(usize, &'a Field)> {
-    let named = |name: &String| writer.fields.iter().enumerate().find(|(_, known)| known.name == *name);
-    named(&field.name).or_else(|| field.aliases.iter().find_map(named))
-}
-
 struct Check<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,

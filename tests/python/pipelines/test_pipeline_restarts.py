@@ -238,6 +238,22 @@ def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: l
     assert joined.to_pydict() == {"a": texts, "ts": [1, 1]}
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "kind"),
+    [
+        (pa.array([-1]), pa.array([2**63], pa.uint64()), pa.decimal128(20, 0)),
+        (pa.array([1], pa.int32()), pa.array([0.5], pa.float32()), pa.float64()),
+        (pa.array([1], pa.decimal128(20, 0)), pa.array([2], pa.uint64()), None),
+        (pa.array([b"a"], pa.large_binary()), pa.array([b"bc"], pa.binary(2)), pa.large_binary()),
+        (pa.array([[{"n": -1}]]), pa.array([[{"n": 2**63}]], pa.list_(pa.struct({"n": pa.uint64()}))), None),
+    ],
+)
+def test_versions_are_joined_as_in_a_scan(old: Any, new: Any, kind: pa.DataType | None) -> None:
+    joined = concat([pa.table({"a": cells}) for cells in (old, new)])["a"]
+    assert joined.to_pylist() == old.to_pylist() + new.to_pylist()
+    assert kind in (None, joined.type)
+
+
 @pytest.mark.filterwarnings("error")
 def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> None:
     query = "CREATE MACRO twice(n) AS 2 * n; SELECT twice(ts) AS ts FROM events"

@@ -1,0 +1,219 @@
+//! The one rule for two types in a column: [`join`].
+//!
+//! | values | column |
+//! |---|---|
+//! | integers of several sizes | the larger type; a decimal of 20 digits for uint64 and signed integers |
+//! | floats, and integers that a double holds | float64 |
+//! | times in several units, decimals of several scales | the finer unit, the larger scale |
+//! | texts and names of an enum; texts and bytes | text; bytes |
+//!
+//! Any other two types conflict. Only the answer to a conflict depends on who reads:
+//!
+//! | reader | answer |
+//! |---|---|
+//! | a scan of JSON | text; what is no text is written as JSON |
+//! | a scan of schemas | float64 for any numbers, and times if one schema says that a number is a time; otherwise text |
+//! | a scan of Protobuf | the same, but first: the integer for booleans and integers, a list for single and repeated values |
+//! | an Iceberg table | a second column |
+//! | a pipeline | the type to which pyarrow casts both; otherwise text |
+
+use std::sync::LazyLock;
+
+use arrow_schema::{DataType, Fields};
+use strandline_json::Type;
+
+use crate::types::{MAX_DIGITS, by_name, list, map, pair_of, retyped};
+
+/// Returns the type for the values of both types; `None` if they conflict. Lists, maps and structs are joined by the
+/// types within them, which is the caller's part.
+pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
+    use DataType::*;
+    // Each pair is listed in one order.
+    let ordered = |one: &DataType, other: &DataType| {
+        Some(match (one, other) {
+            (Null, kind) => kind.clone(),
+            (Int32, Int64 | UInt32) | (UInt32, Int64) => Int64,
+            (UInt32, UInt64) => UInt64,
+            (Int32 | Int64, UInt64) => Decimal128(20, 0),
+            (Int32 | UInt32 | Float32, Float32 | Float64) => Float64,
+            (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
+                Timestamp(*one.max(other), zone.clone())
+            }
+            (Time32(_), kind @ Time64(_)) => kind.clone(),
+            (Time64(one), Time64(other)) => Time64(*one.max(other)),
+            (Decimal128(p, s), Decimal128(q, t)) => {
+                let scale = *s.max(t);
+                let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
+                Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
+            }
+            (FixedSizeBinary(_), Binary | FixedSizeBinary(_)) | (Utf8, Binary) => Binary,
+            (Dictionary(..), Utf8) => Utf8,
+            _ => return None,
+        })
+    };
+    if one == other { Some(one.clone()) } else { ordered(one, other).or_else(|| ordered(other, one)) }
+}
+
+/// All types of JSON, in the order of their numbers.
+const JSON_TYPES: [Type; 11] = {
+    use Type::*;
+    [Unknown, Boolean, Small, Long, Unsigned, Double, Text, List, Object, Json, Other]
+};
+
+/// Returns the [`join`] of two types of JSON. It is looked up, because each value of a table needs it.
+#[inline]
+pub fn join_json(one: Type, other: Type) -> Option<Type> {
+    static JOINS: LazyLock<[[Option<Type>; 11]; 11]> =
+        LazyLock::new(|| JSON_TYPES.map(|one| JSON_TYPES.map(|other| by_columns(one, other))));
+    JOINS[one as usize][other as usize]
+}
+
+fn by_columns(one: Type, other: Type) -> Option<Type> {
+    let column = |kind: Type| match kind {
+        Type::Unknown => DataType::Null,
+        Type::Boolean => DataType::Boolean,
+        // What counts is that a double holds it.
+        Type::Small => DataType::Int32,
+        Type::Long => DataType::Int64,
+        Type::Unsigned => DataType::UInt64,
+        Type::Double => DataType::Float64,
+        Type::Text => DataType::Utf8,
+        // Each is a nested type of its own.
+        Type::List | Type::Object | Type::Json | Type::Other => {
+            DataType::new_fixed_size_list(DataType::Null, kind as i32, true)
+        }
+    };
+    match join(&column(one), &column(other))? {
+        DataType::Decimal128(..) => Some(Type::Unsigned),
+        both => [one, other].into_iter().find(|kind| column(*kind) == both),
+    }
+}
+
+/// Returns the column for the values of two schemas.
+pub fn joined(one: &DataType, other: &DataType) -> DataType {
+    of_schemas(one, other, false)
+}
+
+fn of_schemas(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
+    use DataType::*;
+    let inner = |one: &DataType, other: &DataType| of_schemas(one, other, is_protobuf);
+    let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
+    // A value that the answer cannot hold makes its column `wider`.
+    let answer = |one: &DataType, other: &DataType| match (one, other) {
+        (Int64 | UInt64, Float32 | Float64) => Some(Float64),
+        (Int32, Date32 | Time32(_)) | (Int32 | Int64, Timestamp(..) | Time64(_)) => Some(other.clone()),
+        (Boolean, _) if is_protobuf && is_integer(other) => Some(other.clone()),
+        (_, Decimal128(..)) if is_protobuf && (is_integer(one) || *one == Boolean) => Some(other.clone()),
+        (_, List(item)) if is_protobuf && !matches!(one, Map(..)) => Some(list(inner(item.data_type(), one))),
+        _ => None,
+    };
+    join(one, other).unwrap_or_else(|| match (one, other, pair_of(one).zip(pair_of(other))) {
+        (List(one), List(other), _) => list(inner(one.data_type(), other.data_type())),
+        (Struct(one), Struct(other), _) => Struct(merge_fields(one, other, inner)),
+        (.., Some((one, other))) => map(inner(one.0, other.0), inner(one.1, other.1)),
+        _ => answer(one, other).or_else(|| answer(other, one)).unwrap_or(Utf8),
+    })
+}
+
+/// Returns the fields of two schemas, those of `one` first.
+pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
+    merge_fields(one, other, joined)
+}
+
+/// Returns the fields of two Protobuf messages, those of `one` first.
+pub fn joined_messages(one: &Fields, other: &Fields) -> Fields {
+    merge_fields(one, other, |one, other| of_schemas(one, other, true))
+}
+
+/// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
+pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
+    let (mut fields, known) = (one.to_vec(), by_name(one));
+    for new in other {
+        match known.get(new.name().as_str()) {
+            Some(at) => fields[*at] = retyped(&one[*at], merge(one[*at].data_type(), new.data_type())),
+            None => fields.push(new.clone()),
+        }
+    }
+    fields.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_schema::TimeUnit;
+
+    use super::*;
+    use crate::types::{field, names};
+
+    #[test]
+    fn a_column_takes_the_values_of_all_schemas() {
+        let time = |unit| DataType::Timestamp(unit, Some("UTC".into()));
+        for (one, other, expected) in [
+            (DataType::Int32, DataType::Int64, DataType::Int64),
+            (DataType::Int64, DataType::Float32, DataType::Float64),
+            (DataType::Null, DataType::Utf8, DataType::Utf8),
+            (DataType::Int64, time(TimeUnit::Millisecond), time(TimeUnit::Millisecond)),
+            (time(TimeUnit::Microsecond), time(TimeUnit::Millisecond), time(TimeUnit::Microsecond)),
+            (DataType::Decimal128(10, 2), DataType::Decimal128(6, 4), DataType::Decimal128(12, 4)),
+            (names(), DataType::Utf8, DataType::Utf8),
+            (DataType::Int32, DataType::Utf8, DataType::Utf8),
+            (list(DataType::Int32), list(DataType::Int64), list(DataType::Int64)),
+            (list(DataType::Int32), DataType::Int32, DataType::Utf8),
+        ] {
+            assert_eq!(joined(&one, &other), expected, "{one} {other}");
+            assert_eq!(joined(&other, &one), expected, "{other} {one}");
+        }
+    }
+
+    #[test]
+    fn a_join_of_json_depends_neither_on_the_order_nor_on_repetitions() {
+        for a in JSON_TYPES {
+            assert_eq!((join_json(a, a), join_json(a, Type::Unknown)), (Some(a), Some(a)));
+            for (b, c) in JSON_TYPES.into_iter().flat_map(|b| JSON_TYPES.map(|c| (b, c))) {
+                assert_eq!(join_json(a, b), join_json(b, a));
+                assert_eq!(
+                    join_json(a, b).and_then(|ab| join_json(ab, c)),
+                    join_json(b, c).and_then(|bc| join_json(a, bc)),
+                    "{a:?} {b:?} {c:?}"
+                );
+            }
+        }
+    }
+
+    /// Stored tables depend on these: a value that they have in a second column must not move to the first one.
+    #[test]
+    fn only_numbers_of_json_share_a_column() {
+        use Type::{Double, Long, Small, Unsigned};
+        let pairs =
+            JSON_TYPES[1..].iter().enumerate().flat_map(|(at, a)| JSON_TYPES[at + 2..].iter().map(|b| (*a, *b)));
+        let shared: Vec<_> = pairs.filter_map(|(a, b)| Some((a, b, join_json(a, b)?))).collect();
+        let expected = [(Small, Long), (Small, Unsigned), (Small, Double), (Long, Unsigned)].map(|(a, b)| (a, b, b));
+        assert_eq!(shared, expected);
+    }
+
+    #[test]
+    fn a_join_is_symmetric_and_takes_both_types_again() {
+        use DataType::*;
+        let time = |unit| Timestamp(unit, None);
+        let single =
+            [Null, Boolean, Int32, Int64, UInt32, Float32, Float64, Utf8, Date32, Decimal128(9, 2), Decimal128(5, 4)];
+        let single = single.into_iter().chain([time(TimeUnit::Millisecond), time(TimeUnit::Nanosecond), names()]);
+        let record = |kind| Struct(vec![field("a", kind)].into());
+        let all: Vec<_> =
+            single.flat_map(|it| [list(it.clone()), map(Utf8, it.clone()), record(it.clone()), it]).collect();
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            let both = joined(one, other);
+            assert_eq!([&joined(other, one), &joined(&both, one), &joined(&both, &Null)], [&both; 3], "{one} {other}");
+        }
+    }
+
+    #[test]
+    fn records_have_the_fields_of_all_schemas() {
+        let fields = |names: &[(&str, DataType)]| -> Fields {
+            names.iter().map(|(name, kind)| field(name, kind.clone())).collect()
+        };
+        let one = fields(&[("a", DataType::Int32), ("b", DataType::Utf8)]);
+        let other = fields(&[("c", DataType::Utf8), ("a", DataType::Int64)]);
+        let expected = fields(&[("a", DataType::Int64), ("b", DataType::Utf8), ("c", DataType::Utf8)]);
+        assert_eq!(joined_fields(&one, &other), expected);
+    }
+}
