@@ -61,14 +61,14 @@ def _durations(column: str, intervals: list[Any]) -> pa.Array:
 
 
 def to_table(
-    frame: Any, what: str, keys: Sequence[str] = (), value_format: str = "json", is_exact: bool = False
+    frame: Any, what: str, keys: Sequence[str] = (), value_format: str | None = None, is_exact: bool = False
 ) -> pa.Table:
     """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key.
 
-    A frame without rows may lack them, unless its columns are `is_exact`.
+    A frame without rows may lack them, unless its columns are `is_exact`. An input has no `value_format`.
     """
     polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
-    duckdb, is_json = sys.modules.get("duckdb"), value_format in ("json", "json-schema")
+    duckdb, is_json = sys.modules.get("duckdb"), value_format in (None, "json", "json-schema")
     if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
         frame = of_relation(frame, value_format == "protobuf")
     elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
@@ -81,7 +81,8 @@ def to_table(
         sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
         raise TypeError(sentence)
     converted: Any
-    converted, json_columns = exported(frame, [*keys] if len(keys) == 1 else [], None, [*keys], [], is_json)
+    whole = [*keys] if len(keys) == 1 else []
+    converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
     table = pa.table(converted)

@@ -42,6 +42,7 @@ class _Columns:
     value_format: str | None
     allow_nan: bool
     headers: str | None
+    is_for_query: bool
     json_columns: list[str] = field(default_factory=list)
     notes: dict[str, str] = field(default_factory=dict)
 
@@ -65,7 +66,11 @@ class _Columns:
             return _headers(cells, name)
         if name in (*self.whole, self.timestamp):
             return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
-        if not self.is_field(name) or self.value_format is None:
+        is_typed = not self.is_field(name) or self.is_for_query
+        if is_typed and self.is_field(name) and self.value_format is not None:
+            # In a struct, dicts with different names would be written with each other's names.
+            is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
+        if is_typed:
             # The bytes of a key depend on its route to the writer, and a query needs one type for a column.
             is_flat = not any(isinstance(cell, Mapping | list | tuple | set) for cell in cells)
             if (of_pandas or is_flat or not self.is_json) and has_one_type(cells, not self.is_json):
@@ -101,6 +106,7 @@ def exported(
     value_format: str | None = None,
     allow_nan: bool = False,
     headers: str | None = None,
+    is_for_query: bool = False,
 ) -> tuple[object, list[str]]:
     """Return an object that exports Arrow data, and the names of its columns whose text is JSON.
 
@@ -117,13 +123,15 @@ def exported(
     is_json : bool
         Whether the value is JSON, rather than Avro or Protobuf.
     value_format : str, optional
-        The format in which the table is sent. Without it, each column of objects gets one type that a query can use.
+        The format in which the table is sent, if it is.
     allow_nan : bool
         Whether JSON has NaN and infinity.
     headers : str, optional
         The column of headers.
+    is_for_query : bool
+        Whether each column of objects gets one type, unless that would change the names of dicts that are sent.
     """
-    columns = _Columns(whole, timestamp, keys, is_json, value_format, allow_nan, headers)
+    columns = _Columns(whole, timestamp, keys, is_json, value_format, allow_nan, headers, is_for_query)
     table: object
     if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
         table = _of_rows(data, columns, values)
@@ -383,7 +391,7 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         raise ValueError(
             f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"
         )
-    if special and columns.value_format not in (None, "json"):
+    if special and columns.value_format != "json" and not columns.is_for_query:
         # polars has no unions.
         made = [
             columns.of_objects(it.to_list(), it.name, False) if it.name in special else it.to_arrow() for it in frame

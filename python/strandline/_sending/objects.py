@@ -154,19 +154,25 @@ def groups_of(cells: Sequence[Any]) -> set[object]:
     return groups
 
 
-def has_one_type(cells: Sequence[Any], merges_numbers: bool) -> bool:
-    """Return whether one type of Arrow holds all cells, as structs with all names, and inner integers as floats."""
+def has_one_type(cells: Sequence[Any], merges_numbers: bool, merges_names: bool = True) -> bool:
+    """Return whether one type of Arrow holds all cells, with inner integers as floats.
+
+    With `merges_names`, dicts may have different names: their struct has all of them.
+    """
     groups = groups_of(cells)
     if groups == {dict}:
         fields: dict[object, list[object]] = {}
         for name, part in (item for cell in cells if isinstance(cell, Mapping) for item in cell.items()):
             fields.setdefault(name, []).append(part)
-        return all(isinstance(name, str) and has_one_type(parts, True) for name, parts in fields.items())
+        if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
+            return False
+        return all(isinstance(name, str) and has_one_type(parts, True, merges_names) for name, parts in fields.items())
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # The items of an array of numbers have one type, so the first one stands for all.
         items = (it[:1] if getattr(it, "dtype", "O") != "O" else it for it in lists)
-        return all(getattr(it, "ndim", 1) == 1 for it in lists) and has_one_type([*chain.from_iterable(items)], True)
+        is_flat = all(getattr(it, "ndim", 1) == 1 for it in lists)
+        return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names)
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
 
 

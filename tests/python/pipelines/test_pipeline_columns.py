@@ -5,6 +5,7 @@ from typing import Any
 
 import pandas as pd
 import polars as pl
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -95,6 +96,34 @@ def test_a_fraction_does_not_round_large_integers(cluster: sl.Cluster) -> None:
         put(cluster, {"ts": ts * 1000, "id": number})
         made.run(until="end")
     assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
+
+
+def test_a_later_field_with_int64_and_uint64_is_text_as_in_a_scan(cluster: sl.Cluster) -> None:
+    for row in ({"ts": 0}, {"ts": 1000, "id": -1}, {"ts": 2000, "id": 2**63}):
+        put(cluster, row)
+        pipeline(cluster, "FROM events", inputs=INFERRED).run(until="end")
+    assert written(cluster, column="id")[-1] == str(2**63)
+
+
+@pytest.mark.parametrize("value_format", ["json", "json-schema", "avro"])
+def test_dicts_of_a_result_keep_their_own_names(cluster: sl.Cluster, value_format: str) -> None:
+    cells = [{"a": 1}, {"b": 2}, {"a": 3, "b": 4}]
+
+    def ragged(events: pd.DataFrame) -> Any:
+        own = [cells[ts] for ts in events.ts]
+        return pd.DataFrame({"n": events.ts, "own": own, "inner": [[{"in": it}] for it in own]})
+
+    put(cluster, *({"ts": ts} for ts in range(3)))
+    with cluster.producer() as producer:
+        if value_format == "avro":
+            # The fields of a record are the same in each row, and the keys of a map are not.
+            maps = pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int64()))
+            inner = pa.array([[{"in": [("a", 1)]}]], pa.list_(pa.struct({"in": maps.type})))
+            producer.send_table("out", pa.table({"n": [0], "own": maps, "inner": inner}), value_format="avro")
+    pipeline(cluster, ragged, inputs=INFERRED, window=None, value_format=value_format).run(until="end")
+    with cluster.consumer("out", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        rows = [message.json() if value_format == "json" else message.decode() for message in consumer]
+    assert rows[-3:] == [{"n": n, "own": it, "inner": [{"in": it}]} for n, it in enumerate(cells)]
 
 
 def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluster: sl.Cluster) -> None:
