@@ -328,7 +328,8 @@ impl Message {
         if let Some(objects) = strandline_python_json::read(py, data) {
             return Ok(objects);
         }
-        // Python also reads UTF-16, a byte-order mark and half of a surrogate pair.
+        // The result is that of `json.loads`, which also reads UTF-16, a byte-order mark, half of a surrogate pair and
+        // deeper values. The reader of scans refuses those.
         let data = PyBytes::new(py, data);
         py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
             let (topic, partition, offset) = self.parts();

@@ -89,6 +89,7 @@ def test_objects_are_written_and_read_as_by_python(topic: sl.Topic, producer: sl
         b'"\\ud83d"',
         b'{"a":1,"a":2}',
         "[1]".encode("utf-16"),
+        "[1]".encode("utf-8-sig"),
         b"[" * 400 + b"]" * 400,
     ]
     for text in [*expected, *odd, *(json.dumps(row, indent=1).encode() for row in rows)]:
