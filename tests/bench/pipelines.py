@@ -1,6 +1,9 @@
 """What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
 
-pipelines.py [--events COUNT] [--quix PYTHON]     PYTHON is the interpreter of an environment with `quixstreams`
+pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu]
+
+PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the runs with ten times the
+events, and the latency.
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
 runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets the
@@ -116,7 +119,7 @@ def latencies(bootstrap: str) -> list[float]:
     return found
 
 
-def main(count: int, peer: str | None) -> None:
+def main(count: int, peer: str | None, only_cpu: bool) -> None:
     """Print the table."""
     import strandline as sl
 
@@ -126,7 +129,7 @@ def main(count: int, peer: str | None) -> None:
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)
-        for events in {FEW, count, 10 * count}:
+        for events in {FEW, count} if only_cpu else {FEW, count, 10 * count}:
             cost(sys.executable, "fill", bootstrap, "-", f"events-{events}", events)
 
         def run(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
@@ -141,10 +144,12 @@ def main(count: int, peer: str | None) -> None:
         for job in JOBS:
             cpu, memory = per_million(sys.executable, "ours", job, count)
             theirs = per_million(peer, "quix", job, count)[0] if peer else float("nan")
-            larger = run(sys.executable, "ours", job, 10 * count)[1]
+            larger = float("nan") if only_cpu else run(sys.executable, "ours", job, 10 * count)[1]
             print(
                 f"| {job} | {cpu:.2f} | {theirs:.1f} | {theirs / cpu:.0f} | {memory:.0f} | {larger:.0f} |", flush=True
             )
+        if only_cpu:
+            return
         took = latencies(bootstrap)
         print(f"A row reaches the output after {statistics.median(took):.0f} ms, the slowest after {max(took):.0f} ms.")
 
@@ -153,9 +158,10 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--quix")
+    parser.add_argument("--only-cpu", action="store_true")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.job:
         {"ours": ours, "quix": quix, "fill": fill}[given.job[0]](*given.job[1:4], int(given.job[4]))
     else:
-        main(given.events, given.quix)
+        main(given.events, given.quix, given.only_cpu)
