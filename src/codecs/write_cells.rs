@@ -85,12 +85,16 @@ pub(crate) fn resolved((mut column, mut row): At<'_>) -> At<'_> {
 pub(crate) fn is_null(column: &ArrayRef, row: usize) -> bool {
     match column.data_type() {
         DataType::Null => true,
-        DataType::Union(..) => {
-            let (column, row) = resolved((column, row));
-            is_null(column, row)
-        }
+        DataType::Union(..) => is_null_in_union(column, row),
         _ => column.is_null(row),
     }
+}
+
+/// Returns whether the cell of a union is null. Within [`is_null`], this recursion would prevent its inlining.
+#[inline(never)]
+fn is_null_in_union(column: &ArrayRef, row: usize) -> bool {
+    let (column, row) = resolved((column, row));
+    is_null(column, row)
 }
 
 /// Returns a column with one cell as text: a string as it is, and any other value as JSON. `own` is the type of the cell

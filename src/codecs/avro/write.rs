@@ -319,7 +319,13 @@ impl Write {
     }
 
     /// Writes a cell of a column that was cast to its widest type.
+    #[inline]
     pub(crate) fn cell(&self, cell: Cell<'_>, row: usize, out: &mut Vec<u8>) -> Written {
+        self.checked_cell(cell, row, matches!(cell, Cell::Of(column) if is_null(column, row)), out)
+    }
+
+    /// Writes a cell that was checked for null. The check takes two calls of Arrow, so a union does not repeat it.
+    fn checked_cell(&self, cell: Cell<'_>, row: usize, has_null: bool, out: &mut Vec<u8>) -> Written {
         let children = || match cell {
             Cell::Of(column) => column.as_struct().columns(),
             Cell::Row(columns) => columns,
@@ -333,20 +339,18 @@ impl Write {
                 write.as_ref().map_err(Clone::clone)?.cell(Cell::Of(child), row, out)
             }
             (Write::Text(own, write), Cell::Of(column)) => write.cell(Cell::Of(&as_text((column, row), own)?), 0, out),
-            (Write::OrElse(bytes, _), Cell::Of(column)) if is_null(column, row) => {
+            (Write::OrElse(bytes, _), _) if has_null => {
                 out.extend_from_slice(bytes);
                 Ok(())
             }
-            (Write::OrElse(_, write), _) => write.cell(cell, row, out),
-            (Write::Union(null, _) | Write::Branches(null, _), Cell::Of(column)) if is_null(column, row) => {
-                put_null(null)
-            }
-            (_, Cell::Of(column)) if is_null(column, row) => Err(NOT_NULL.to_owned()),
+            (Write::OrElse(_, write), _) => write.checked_cell(cell, row, false, out),
+            (Write::Union(null, _) | Write::Branches(null, _), _) if has_null => put_null(null),
+            _ if has_null => Err(NOT_NULL.to_owned()),
             (Write::Union(_, branches), _) => {
                 let (start, mut first) = (out.len(), None);
                 for (index, write) in branches {
                     long(out, *index);
-                    let Err(problem) = write.cell(cell, row, out) else { return Ok(()) };
+                    let Err(problem) = write.checked_cell(cell, row, false, out) else { return Ok(()) };
                     first.get_or_insert(problem);
                     out.truncate(start);
                 }
