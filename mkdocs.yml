@@ -1,52 +1,155 @@
 # The site of the manual: `make docs` builds it in `site`.
 site_name: Strandline
 theme:
-  features: [content.code.copy, navigation.sections, navigation.footer, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+extra_css: [site.css]
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [python]
+          options:
+            # The reference is read from the stub, so the site needs no compiler.
+            allow_inspection: false
+            docstring_style: numpy
+            docstring_section_style: list
+            extensions: [packaging/reference.py]
+            filters: ["!^_"]
+            inherited_members: true
+            line_length: 100
+            members_order: alphabetical
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            signature_crossrefs: true
 nav:
-  - Home: index.md
-  - Install: install.md
-  - Tutorial: tutorial.md
-  - Write and read:
-      - Consume and commit: consume.md
-      - Frames, tables and asyncio: python.md
-      - queues.md
-      - transactions.md
-      - schemas.md
-  - Process:
-      - Query with DuckDB: query.md
-      - pipelines.md
-      - iceberg.md
-      - big-data.md
-  - Test:
-      - testing.md
-      - forks.md
-      - faults.md
-      - crash-points.md
-  - Move here:
-      - Replace the Kafka container: replace-container.md
-  - Operate:
-      - containers.md
-      - clusters.md
-      - operations.md
-      - security.md
-      - authorization.md
-      - backup.md
-      - tiered-storage.md
-      - metrics.md
-      - console.md
-      - doctor.md
+  - Start:
+      - index.md
+      - install.md
+      - tutorial.md
+  - How to:
+      - Write and read:
+          - send.md
+          - consume.md
+          - tables.md
+          - incremental.md
+          - asyncio.md
+          - queues.md
+          - transactions.md
+          - schemas.md
+      - Process:
+          - query.md
+          - pipelines.md
+          - joins.md
+          - pipeline-service.md
+          - iceberg.md
+          - big-data.md
+      - Test:
+          - testing.md
+          - forks.md
+          - faults.md
+          - crash-points.md
+          - replay.md
+      - Move here:
+          - replace-container.md
+          - other-clients.md
+      - Operate:
+          - server.md
+          - containers.md
+          - clusters.md
+          - operations.md
+          - secure-clients.md
+          - secure-broker.md
+          - authorization.md
+          - backup.md
+          - backup-cluster.md
+          - tiered-storage.md
+          - monitoring.md
+          - console.md
+          - troubleshooting.md
   - Explanations:
       - concepts.md
       - choices.md
       - delivery.md
-      - architecture.md
+      - late-rows.md
       - durability.md
+      - restores.md
+      - architecture.md
   - Reference:
-      - reference.md
       - command-line.md
       - configuration.md
+      - reference/types.md
+      - reference/limits.md
+      - metrics.md
       - compatibility.md
+      - reference/platforms.md
       - glossary.md
+      - Rules by feature:
+          - reference/clients.md
+          - reference/queues.md
+          - reference/pipelines.md
+          - reference/schemas.md
+          - reference/iceberg.md
+          - reference/pytest.md
+          - reference/faults.md
+          - reference/crash-points.md
+          - reference/snapshots.md
+          - reference/clusters.md
+          - reference/recovery.md
+          - security.md
+          - reference/object-stores.md
+          - reference/console.md
+          - doctor.md
+  - Python:
+      - reference/python/index.md
+      - reference/python/functions.md
+      - Types of arguments: reference/python/typing.md
+      - Types of results: reference/python/types.md
+      - reference/python/errors.md
+      - strandline.testing: reference/python/testing.md
+      - strandline.explore: reference/python/explore.md
+      - Classes:
+          - Admin: reference/python/admin.md
+          - AsyncAdmin: reference/python/async-admin.md
+          - AsyncConsumer: reference/python/async-consumer.md
+          - AsyncDelivery: reference/python/async-delivery.md
+          - AsyncProducer: reference/python/async-producer.md
+          - AsyncQueue: reference/python/async-queue.md
+          - AsyncTransaction: reference/python/async-transaction.md
+          - Broker: reference/python/broker.md
+          - Client: reference/python/client.md
+          - Clock: reference/python/clock.md
+          - Cluster: reference/python/cluster.md
+          - Console: reference/python/console.md
+          - Consumer: reference/python/consumer.md
+          - DataDir: reference/python/data-dir.md
+          - DataDirTopic: reference/python/data-dir-topic.md
+          - Delivery: reference/python/delivery.md
+          - Differences: reference/python/differences.md
+          - Disk: reference/python/disk.md
+          - Group: reference/python/group.md
+          - Job: reference/python/job.md
+          - LivePipeline: reference/python/live-pipeline.md
+          - Message: reference/python/message.md
+          - Metrics: reference/python/metrics.md
+          - Network: reference/python/network.md
+          - Pipeline: reference/python/pipeline.md
+          - PipelineStatus: reference/python/pipeline-status.md
+          - Producer: reference/python/producer.md
+          - Queue: reference/python/queue.md
+          - RecordMetadata: reference/python/record-metadata.md
+          - Request: reference/python/request.md
+          - RequestFault: reference/python/request-fault.md
+          - Requests: reference/python/requests.md
+          - Scan: reference/python/scan.md
+          - Stream: reference/python/stream.md
+          - Topic: reference/python/topic.md
+          - Transaction: reference/python/transaction.md
   - Project:
       - benchmarks.md
       - releases.md

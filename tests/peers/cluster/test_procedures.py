@@ -44,10 +44,9 @@ offsets.topic.num.partitions=3
 
 
 def commands(heading: str) -> list[str]:
-    """Return the commands of the section of the page about operations that has this heading."""
-    [section] = [
-        text for text in re.split(r"(?m)^#+ ", (ROOT / "docs/operations.md").read_text()) if text.startswith(heading)
-    ]
+    """Return the commands of the section of the operating pages that has this heading."""
+    pages = "".join((ROOT / "docs" / page).read_text() for page in ("operations.md", "backup-cluster.md"))
+    [section] = [text for text in re.split(r"(?m)^#+ ", pages) if text.startswith(heading)]
     blocks = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
     return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))
 
@@ -143,7 +142,7 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operato
         configs = " ".join(f"--config {key}={value}" for key, value in TOPIC.items())
         operator.run(
             *(f"strandline serve secure/node-{node}/server.properties" for node in (1, 2, 3)),
-            *commands("Operations"),
+            *commands("Operate a cluster"),
             f"strandline topics create flights --partitions 4 {configs} $admin",
             "strandline acls create --allow User:alice --operation read --operation write --topic flights $admin",
         )
@@ -234,7 +233,7 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     follow(*restart_of(2))
     until("the table has all records", lambda: tabled(operator) == acknowledged)
     before = set(acknowledged)
-    follow(*commands("Backups"))
+    follow(*commands("Back up"))
     operator.run(*commands("Restore"))
     restored = stored(operator)
     assert before <= set(restored) <= set(acknowledged)

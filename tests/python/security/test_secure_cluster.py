@@ -18,7 +18,7 @@ BINARY = Path(os.environ.get("STRANDLINE_BIN", "strandline"))
 
 def commands() -> list[tuple[str, str]]:
     """Return the commands of the first section, each with the output that it shows."""
-    section = PAGE.read_text().split("\n## ")[1]
+    section = PAGE.read_text().split("\n## ")[0]
     found: list[tuple[str, str]] = []
     for line in "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL)).splitlines():
         if line.startswith("$ "):

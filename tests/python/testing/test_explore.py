@@ -174,7 +174,7 @@ def test_a_replay_rewinds_the_groups_and_shows_what_differs(tmp_path: Path) -> N
 def test_the_examples_of_the_page_do_what_it_says(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(test_billing="\n\n".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)))
     result = pytester.runpytest_subprocess(*arguments)
-    result.assert_outcomes(passed=2, failed=1)
+    result.assert_outcomes(passed=1, failed=1)
     [shown] = re.findall(r"```text\n(.*?)tried \d", PAGE.read_text(), re.DOTALL)
     # The client's timer may commit just before the stall, which changes the other steps.
     assert shown.splitlines()[0].partition(";")[0] in result.stdout.str()

@@ -439,15 +439,8 @@ def test_pytest_lists_the_fixtures() -> None:
         assert re.search(rf"^{fixture}\b.*\n    \w", listed.stdout, re.MULTILINE), listed.stdout
 
 
-def test_the_examples_of_the_docs_run(pytester: pytest.Pytester) -> None:
-    section = (ROOT / "docs" / "testing.md").read_text()
-    python = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
-    [toml] = re.findall(r"```toml\n(.*?)```", section, re.DOTALL)
-    # The example ends with a marker, which needs a test function.
-    marked = "def test_marked(kafka_topic):\n    assert kafka_topic.topic.partitions == 2\n"
-    pytester.makepyfile("import pytest\n" + "\n\n".join(python) + marked)
-    tests = re.findall(r"^def test_", "\n".join([*python, marked]), re.MULTILINE)
-    pytester.runpytest_subprocess().assert_outcomes(passed=len(tests))
+def test_the_options_in_the_guide_apply(pytester: pytest.Pytester) -> None:
+    [toml] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "testing.md").read_text(), re.DOTALL)
     pytester.makepyprojecttoml(toml)
     pytester.makepyfile("def test_it(kafka_topic):\n    assert kafka_topic.topic.partitions == 4")
     pytester.runpytest_subprocess().assert_outcomes(passed=1)

@@ -1,0 +1,68 @@
+"""The Python examples in README and `docs/` are accepted by type checkers in strict mode."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support import ROOT
+from support.manual import PAGES, blocks
+
+# These pages call Dask, pyiceberg, kafka-python or the plots of pandas, whose types are incomplete.
+WITH_UNTYPED_LIBRARIES = {"big-data", "iceberg", "other-clients", "query"}
+# The types of a package that one example uses, and that only users of Amazon MSK need.
+SIGNER = """class MSKAuthTokenProvider:
+    @staticmethod
+    def generate_auth_token(region: str) -> tuple[str, int]: ...
+"""
+PYARROW = """class RecordBatch:
+    num_rows: int
+    def to_pydict(self) -> dict[str, list[object]]: ...
+"""
+
+
+def checked(tmp_path: Path) -> Path:
+    """Write the examples of each page as a module, and return the modules."""
+    (tmp_path / "aws_msk_iam_sasl_signer.pyi").write_text(SIGNER)
+    for page in PAGES:
+        if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
+            if page.stem in WITH_UNTYPED_LIBRARIES:
+                code = f"# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false\n{code}"
+            (tmp_path / f"page_{page.stem.lower().replace('-', '_')}.py").write_text(code)
+    return tmp_path
+
+
+def run(*command: str | Path, folder: Path) -> str:
+    """Run a type checker, and return its errors."""
+    # Otherwise pyright would ask PyPI for a newer version.
+    environment = {**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
+    done = subprocess.run(
+        [sys.executable, "-m", *command], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+    return "" if done.returncode == 0 else done.stdout + done.stderr
+
+
+def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
+    # `make verify` has checked the same libraries, and left what it found.
+    options = ["--strict", "--config-file", ROOT / "pyproject.toml", "--cache-dir", ROOT / ".mypy_cache"]
+    reported = run("mypy", *options, ".", folder=checked(tmp_path))
+    assert reported == ""
+
+
+@pytest.mark.long
+def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
+    config = {"typeCheckingMode": "strict", "reportMissingTypeStubs": False, "reportMissingModuleSource": False}
+    (checked(tmp_path) / "pyrightconfig.json").write_text(json.dumps(config))
+    # pyarrow has no types, and pyright reports unknown types as errors. These stubs have only the types that the
+    # examples use; the complete ones are on PyPI, as pyarrow-stubs.
+    (tmp_path / "typings" / "pyarrow").mkdir(parents=True)
+    (tmp_path / "typings" / "pyarrow" / "__init__.pyi").write_text(PYARROW)
+    assert run("pyright", "--pythonpath", sys.executable, folder=tmp_path) == ""
+    # Checks that pyright does find a mistake.
+    (tmp_path / "wrong.py").write_text("import strandline as sl\n\nsl.Cluster().topic(3).scan(start=object())\n")
+    reported = run("pyright", "--pythonpath", sys.executable, folder=tmp_path)
+    assert {"3:20", "3:34"} <= set(re.findall(r"wrong\.py:(\d+:\d+) - error", reported)), reported

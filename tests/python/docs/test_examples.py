@@ -1,0 +1,174 @@
+"""The examples of the manual run in an empty folder, and print what their pages show.
+
+| block | what happens to it |
+|---|---|
+| `python` | the blocks of a page run as one program; if they define tests, they run under pytest |
+| `output` | it is what the block before it prints, or the line of pytest for a test that has passed |
+| `console` | each command runs after the program, and prints the lines below it, in which `...` stands for any text |
+| with a `title` | it is written to the file with that name |
+| `sh`, `text` and others | it does not run, because it needs Docker, other hosts or other tools |
+
+Only the ports differ from the pages. A Python block with a host in the domain `.example` does not run.
+"""
+
+import doctest
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from support.brokers import free_port, read_line, strandline_binary, tail
+from support.manual import DOCS, PAGES, blocks, name_of, part
+
+# These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
+PROGRAMS_ELSEWHERE = {"crash-points"}
+COMMANDS_ELSEWHERE = {"clusters", "operations", "backup-cluster"}
+# These commands connect to no cluster, or get its address in another way than by `-b`.
+WITHOUT_BOOTSTRAP = r"strandline (init|restore|verify|run|doctor|console|serve) |--command-config|--data-dir| -b "
+
+
+class Ports:
+    """Replaces the ports of a page by free ones."""
+
+    def __init__(self) -> None:
+        # `strandline init` takes the port after that of a broker for its controller.
+        first = free_port()
+        while (second := free_port()) != first + 1:
+            first = second
+        others = {port: free_port() for port in (8080, 8081, 8181, 9308, 9644)}
+        self.free = {str(port): str(free) for port, free in {9092: first, 9093: second, **others}.items()}
+
+    def replace(self, text: str) -> str:
+        return re.sub(r"(?<=[: ])\d{4}\b", lambda port: self.free.get(port[0], port[0]), text)
+
+
+def program(page: Path) -> str:
+    """Return the Python blocks of a page that run."""
+    python = [block.text for block in blocks(page) if block.language == "python" and not block.title]
+    return "\n\n".join(text for text in python if not re.search(r"\.example[.:]", text))
+
+
+def commands(page: Path) -> list[tuple[str, str]]:
+    """Return the commands of a guide or the tutorial, each with the output that the page shows."""
+    if page not in [*part("How to"), DOCS / "tutorial.md"] or name_of(page) in COMMANDS_ELSEWHERE:
+        return []
+    session = "".join(block.text for block in blocks(page) if block.language == "console")
+    return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", session.replace("\\\n", ""), re.MULTILINE)
+
+
+class Terminals:
+    """Runs commands. A server keeps running until the next one of its kind is started."""
+
+    def __init__(self, folder: Path, ports: Ports) -> None:
+        self.folder = folder
+        self.ports = ports
+        self.servers: dict[str, subprocess.Popen[bytes]] = {}
+        path = f"{strandline_binary().parent}:{os.environ['PATH']}"
+        # Only the command of the Python package can run pipelines.
+        self.python_command = f"{sys.executable} -m strandline run "
+        self.variables = {**os.environ, "PATH": path, "no_proxy": "127.0.0.1"}
+
+    def run(self, command: str) -> str:
+        """Run a command, and return what it prints. Of a server, return the first line."""
+        if "strandline" in command and not re.search(WITHOUT_BOOTSTRAP, f"{command} "):
+            command += " -b 127.0.0.1:9092"
+        if "strandline serve" in command and not re.search(r"\.properties|--from-env", command):
+            command += " --listen 127.0.0.1:9092"
+        if "strandline init" in command:
+            command += " --port 9092"
+        command = self.ports.replace(command).replace("strandline run ", self.python_command)
+        if server := re.search(r"strandline (serve|console)", command):
+            return self.start(server[1], command)
+        ran = subprocess.run(
+            ["bash", "-o", "pipefail", "-c", command],
+            cwd=self.folder,
+            env=self.variables,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert ran.returncode == 0, f"{command}: {ran.stdout}{ran.stderr}"
+        return ran.stdout
+
+    def start(self, kind: str, command: str) -> str:
+        self.stop(kind)
+        with (self.folder / "log").open("ab") as log:
+            arguments = ["bash", "-c", f"exec env {command}"]
+            server = subprocess.Popen(
+                arguments, cwd=self.folder, env=self.variables, stdout=subprocess.PIPE, stderr=log
+            )
+        self.servers[kind] = server
+        line = read_line(server, 120).decode()
+        assert line, tail(self.folder / "log")
+        return line
+
+    def stop(self, kind: str) -> None:
+        if server := self.servers.pop(kind, None):
+            with server:
+                server.terminate()
+
+
+@pytest.fixture
+def terminals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Terminals]:
+    monkeypatch.chdir(tmp_path)
+    terminals = Terminals(tmp_path, Ports())
+    yield terminals
+    terminals.stop("console")
+    terminals.stop("serve")
+
+
+def run_tests(code: str) -> tuple[str, list[str]]:
+    """Run a program under pytest in the current folder. Return what it prints, and the lines for its tests."""
+    Path("test_shop.py").write_text(code)
+    command = [sys.executable, "-m", "pytest", "-q", "-s", "-rp", "-p", "no:cacheprovider", "test_shop.py"]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return re.split(r"(?m)^\.+\n", ran.stdout)[0], re.findall(r"(?m)^PASSED .*\n", ran.stdout)
+
+
+def peers(page: Path) -> set[str]:
+    """Return the programs in the commands of a page that `make test` does not require."""
+    return {command.split()[0] for command, _ in commands(page)} & {"curl", "openssl"}
+
+
+def cases() -> Iterator[object]:
+    """Return the pages with examples."""
+    for page in PAGES:
+        if name_of(page) not in PROGRAMS_ELSEWHERE and (program(page) or commands(page)):
+            yield pytest.param(page, id=name_of(page), marks=[pytest.mark.peer] if peers(page) else [])
+
+
+@pytest.mark.filterwarnings("ignore:(read|open)_text is deprecated")  # kafka-python uses them
+@pytest.mark.parametrize("page", list(cases()))
+def test_the_examples_of_a_page_print_what_it_shows(
+    page: Path, terminals: Terminals, capsys: pytest.CaptureFixture[str], needs: Callable[[str], None]
+) -> None:
+    for peer in peers(page):
+        needs(peer)
+    with_ports = terminals.ports.replace
+    for block in blocks(page):
+        if block.title:
+            Path(block.title).write_text(with_ports(block.text))
+
+    code = with_ports(program(page))
+    shown = [with_ports(block.text) for block in blocks(page) if block.language == "output"]
+    if "\ndef test_" in code:
+        printed, passed = run_tests(code)
+        assert {text for text in shown if text.startswith("PASSED")} <= set(passed)
+    else:
+        # In this process, the libraries are imported once for all pages.
+        variables = {"__name__": "__main__"}
+        exec(compile(code, page.name, "exec"), variables)
+        variables.clear()
+        printed = capsys.readouterr().out
+    assert printed == "".join(text for text in shown if not text.startswith("PASSED"))
+
+    for command, output in commands(page):
+        printed = terminals.run(command)
+        matches = doctest.OutputChecker().check_output(with_ports(output), printed, doctest.ELLIPSIS)
+        assert matches, f"{command} prints:\n{printed}"
