@@ -71,7 +71,9 @@ def has_program_returned() -> bool:
 
 def is_orderly_call() -> bool:
     """Return whether the caller handles neither an exception nor a signal, both of which interrupt its work."""
-    if sys.exc_info()[1] is not None:
+    # An executor calls for another thread or task, whose exception is not visible here.
+    caller = sys._getframe().f_back
+    if sys.exc_info()[1] is not None or (caller and caller.f_globals.get("__name__") == "concurrent.futures.thread"):
         return False
     is_main = threading.current_thread() is threading.main_thread()
     uncaught = getattr(sys, "last_traceback", None)

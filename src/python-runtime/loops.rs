@@ -77,7 +77,12 @@ impl Loop {
     }
 
     fn __getattr__<'py>(&self, name: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyAny>> {
-        self.inner.bind(name.py()).getattr(name)
+        let found = self.inner.bind(name.py()).getattr(name)?;
+        // `yield from` calls this method if its generator is dropped, which an exception in the caller's loop also does.
+        if name == "close" {
+            self.watch.0.0.store(true, Ordering::Relaxed);
+        }
+        Ok(found)
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {

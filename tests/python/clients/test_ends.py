@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import os
 import pickle
@@ -9,6 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -173,6 +175,33 @@ def test_an_exception_that_leaves_the_loop_counts_although_it_is_caught(
             if next(offsets) == 3:
                 raise error
     consumer.close()
+    assert committed(cluster, ten) == expected
+
+
+@pytest.mark.parametrize("kind", ["consumer", "stream"])
+def test_a_generator_that_is_dropped_leaves_its_message_in_work(cluster: sl.Cluster, ten: sl.Topic, kind: str) -> None:
+    def messages() -> Iterable[object]:
+        stream = functools.partial(ten.stream, batch_rows=1)
+        create = stream if kind == "stream" else functools.partial(cluster.consumer, ten.name)
+        with create(group_id=ten.name, start="earliest") as reader:
+            yield from reader
+
+    with contextlib.suppress(ConnectionError):
+        for offset, _ in enumerate(messages()):
+            if offset == 3:
+                raise ConnectionError
+    assert (committed(cluster, ten), members(cluster, ten)) == (3, 0)
+
+
+@pytest.mark.parametrize(("is_one_job", "expected"), [(False, 0), (True, 4)])
+def test_a_close_that_an_executor_runs_for_its_caller_leaves_the_poll_in_work(
+    cluster: sl.Cluster, ten: sl.Topic, is_one_job: bool, expected: int
+) -> None:
+    consumer = cluster.consumer(ten.name, group_id=ten.name, **EARLY)
+    jobs = [functools.partial(consumer.poll, 4, timeout=None), consumer.close]
+    with ThreadPoolExecutor(1) as executor:
+        for job in [lambda: [step() for step in jobs]] if is_one_job else jobs:
+            executor.submit(job).result()
     assert committed(cluster, ten) == expected
 
 
