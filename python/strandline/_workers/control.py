@@ -69,6 +69,10 @@ class Control:
         return CURRENT.get() is self or self.caller == threading.get_ident()
 
 
+# The loops of other threads than the main one, which cannot set a handler.
+_IN_THREADS: set[Control] = set()
+
+
 class _Termination:
     """The handler of SIGTERM while loops run in the main thread. Several event loop tasks may run one each."""
 
@@ -76,8 +80,13 @@ class _Termination:
         self.controls: list[Control] = []
         self.has_arrived = False
 
+    def wait_for_threads(self) -> None:
+        """Wait until the loops that the signal has stopped in other threads have ended."""
+        while any(control.is_stopping and not control.is_abandoned for control in _IN_THREADS.copy()):
+            time.sleep(TICK / 10)
+
     def __call__(self, _number: int, _frame: object) -> None:
-        for control in self.controls:
+        for control in [*self.controls, *_IN_THREADS.copy()]:
             if self.has_arrived:
                 control.abandon()
             else:
@@ -87,6 +96,7 @@ class _Termination:
 
 def _after_fork() -> None:
     """Let SIGTERM end a child that a handler has forked, in which no loop runs."""
+    _IN_THREADS.clear()
     if isinstance(signal.getsignal(signal.SIGTERM), _Termination):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
@@ -109,7 +119,11 @@ def terminable(control: Control) -> Iterator[None]:
     """Let SIGTERM stop the loop in the block, if it would end the process. After the block it does."""
     handler = _termination()
     if handler is None:
-        yield
+        _IN_THREADS.add(control)
+        try:
+            yield
+        finally:
+            _IN_THREADS.discard(control)
         return
     try:
         handler.controls.append(control)

@@ -37,6 +37,7 @@ def _closing_clients(control: Control) -> Iterator[None]:
             and handler.controls == [control]
             and os.getpid() != 1
         ):
+            handler.wait_for_threads()
             _at_exit()
 
 

@@ -77,6 +77,11 @@ async def later(message):
 options = {"group_id": topic, "auto_offset_reset": "earliest"}
 if kind == "process":
     client.consumer(topic, **options).process(handle)
+elif kind == "process in a thread":
+    import threading
+    is_waiting = threading.Event()
+    threading.Thread(target=lambda: (is_waiting.wait(), client.consumer(topic, **options).process(handle))).start()
+    client.consumer(topic, group_id=topic + ".main", start="earliest").process(lambda _: is_waiting.set())
 elif kind == "async process":
     asyncio.run(client.async_consumer(topic, **options).process(later))
 else:
@@ -84,7 +89,7 @@ else:
 """
 
 
-@pytest.mark.parametrize("kind", ["process", "async process", "async run"])
+@pytest.mark.parametrize("kind", ["process", "process in a thread", "async process", "async run"])
 def test_sigterm_commits_what_is_done(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     command = [sys.executable, "-c", SIGNALLED, cluster.bootstrap_servers, topic.name, kind]
