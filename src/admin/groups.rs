@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
+use strandline_network::Purpose;
 use strandline_network::offsets::{self, CommittedOffset, Committer, group_error};
-use strandline_network::{MetadataScope, Purpose};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
 use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
@@ -73,22 +73,17 @@ impl Admin {
     /// # Errors
     /// The errors of any broker, because an incomplete list would look complete.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
-        let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
-                .await?;
-        let mut groups = Vec::new();
-        for node in view.brokers.keys() {
-            let response = offsets::retrying(&self.network, self.timeout, || async {
-                let response = self.network.call(*node, &ListGroupsRequest::default()).await?;
-                outcome(response.error_code, None, || format!("groups of broker {node}"), response.groups)
-            });
-            groups.extend(response.await?.into_iter().map(|group| GroupListing {
-                id: group.group_id.to_string(),
-                protocol_type: group.protocol_type.to_string(),
-                state: group.group_state.to_string(),
-                group_type: group.group_type.to_string(),
-            }));
-        }
+        let listed = self.of_all_brokers(|node| async move {
+            let response = self.network.call(node, &ListGroupsRequest::default()).await?;
+            outcome(response.error_code, None, || format!("groups of broker {node}"), response.groups)
+        });
+        let groups = listed.await?.into_iter().map(|group| GroupListing {
+            id: group.group_id.to_string(),
+            protocol_type: group.protocol_type.to_string(),
+            state: group.group_state.to_string(),
+            group_type: group.group_type.to_string(),
+        });
+        let mut groups: Vec<_> = groups.collect();
         groups.sort();
         groups.dedup();
         Ok(groups)

@@ -161,6 +161,20 @@ impl Admin {
         }
     }
 
+    /// Returns the items that `ask` gets from all brokers. A retry asks the brokers that the cluster has by then, because
+    /// others take over from a dead one.
+    async fn of_all_brokers<T, F: Future<Output = Result<Vec<T>>>>(&self, ask: impl Fn(NodeId) -> F) -> Result<Vec<T>> {
+        offsets::retrying(&self.network, self.timeout, || async {
+            let view = self.network.refresh(strandline_network::MetadataScope::Topics(&[]), false).await?;
+            let mut all = Vec::new();
+            for node in view.brokers.keys() {
+                all.extend(ask(*node).await?);
+            }
+            Ok(all)
+        })
+        .await
+    }
+
     /// Sends a request to one broker.
     async fn ask_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         offsets::retrying(&self.network, self.timeout, || async {

@@ -84,32 +84,25 @@ impl Admin {
         states: &[String],
         producers: &[ProducerId],
     ) -> Result<Vec<TransactionListing>> {
-        let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
-                .await?;
-        let request = ListTransactionsRequest {
+        let request = &ListTransactionsRequest {
             state_filters: states.iter().map(|state| state.as_str().into()).collect(),
             producer_id_filters: producers.to_vec(),
             ..Default::default()
         };
-        let mut found = Vec::new();
-        for node in view.brokers.keys() {
-            let response = offsets::retrying(&self.network, self.timeout, || async {
-                let response = self.network.call(*node, &request).await?;
-                let context = || format!("transactions of broker {node}");
-                if let Some(state) = response.unknown_state_filters.first() {
-                    return Err(ClientError::invalid(format!(
-                        "{state} is not a state of transactions, such as {OPEN}"
-                    )));
-                }
-                outcome(response.error_code, None, context, response.transaction_states)
-            });
-            found.extend(response.await?.into_iter().map(|one| TransactionListing {
-                id: one.transactional_id.to_string(),
-                state: one.transaction_state.to_string(),
-                producer_id: one.producer_id,
-            }));
-        }
+        let listed = self.of_all_brokers(|node| async move {
+            let response = self.network.call(node, request).await?;
+            let context = || format!("transactions of broker {node}");
+            if let Some(state) = response.unknown_state_filters.first() {
+                return Err(ClientError::invalid(format!("{state} is not a state of transactions, such as {OPEN}")));
+            }
+            outcome(response.error_code, None, context, response.transaction_states)
+        });
+        let found = listed.await?.into_iter().map(|one| TransactionListing {
+            id: one.transactional_id.to_string(),
+            state: one.transaction_state.to_string(),
+            producer_id: one.producer_id,
+        });
+        let mut found: Vec<_> = found.collect();
         found.sort();
         found.dedup();
         Ok(found)
