@@ -157,7 +157,7 @@ impl Access {
 
 /// Returns whether a config of brokers is a dynamic default of topics.
 fn is_copied(config: &ConfigEntry) -> bool {
-    config.source == OF_ALL_BROKERS && config.name.starts_with("log.")
+    config.source == OF_ALL_BROKERS && (config.name.starts_with("log.") || config.name == "min.insync.replicas")
 }
 
 /// Returns whether a broker with the same properties has another value for a config after a restore.

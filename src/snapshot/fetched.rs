@@ -273,6 +273,9 @@ impl Fetched<'_> {
                 }
                 if config.source == OF_TOPIC {
                     self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
+                } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
+                    // The metadata always has this default, and it overrides the properties of the new brokers.
+                    self.copy.image.set_config((ResourceType::Broker, ""), name, value)?;
                 } else if let Some(value) = value {
                     self.copy.note_default(name, value);
                 }

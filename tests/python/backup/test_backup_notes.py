@@ -28,7 +28,8 @@ DAY = 86_400_000
     ("change", "note"),
     [
         (lambda admin: admin.alter_configs(all_brokers=True, set={"log.retention.ms": 5}), None),
-        (lambda admin: admin.alter_configs(all_brokers=True, set={"min.insync.replicas": 2}), "min.insync.replicas"),
+        (lambda admin: admin.alter_configs(all_brokers=True, set={"min.insync.replicas": 2}), None),
+        (lambda admin: admin.alter_configs(all_brokers=True, set={"message.max.bytes": 9999}), "message.max.bytes"),
         (lambda admin: admin.alter_configs(broker=1, set={"log.retention.ms": 5}), "log.retention.ms"),
         (lambda admin: admin.set_password("alice", "secret"), "passwords of alice"),
         (lambda admin: admin.create_topic("_schemas"), "topic _schemas"),
@@ -44,6 +45,32 @@ def test_what_a_snapshot_leaves_out_is_named(
     verified = run("verify", tmp_path / "backup")
     assert [note in line for line in verified.stderr.splitlines()] == [True] * bool(note)
     assert ("is complete" in verified.stdout) == (note is None)
+
+
+@pytest.mark.parametrize("config", [{}, {"min.insync.replicas": 1}], ids=["used", "unused"])
+def test_a_restored_cluster_needs_as_many_replicas_in_sync(config: dict[str, int], tmp_path: Path) -> None:
+    with sl.Cluster(brokers=2, min_insync_replicas=2) as cluster, sl.connect(cluster.bootstrap_servers) as client:
+        cluster.create_topic("orders", config=config)
+        client.snapshot(tmp_path / "backup")
+    with sl.Cluster(from_snapshot=tmp_path / "backup") as restored, restored.producer() as producer:
+        restored.create_topic("new")
+        assert restored.admin().describe_configs(topic="new")["min.insync.replicas"].value == "2"
+        assert producer.send("new", "one replica is enough if there is only one").result().offset == 0
+
+
+@pytest.mark.parametrize("api", ["ListTransactions", "ListGroups"])
+def test_a_snapshot_goes_on_without_a_broker_that_dies(api: str, tmp_path: Path) -> None:
+    with (
+        sl.Cluster(brokers=3) as cluster,
+        sl.connect(cluster.bootstrap_servers, client_id="backup") as client,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        held = cluster.brokers[-1].hold_requests(api, times=1, client_id="backup")
+        taking = thread.submit(client.snapshot, tmp_path / "backup")
+        held.wait()
+        cluster.brokers[-1].kill()
+        taking.result()
+    assert "is complete" in run("verify", tmp_path / "backup").stdout
 
 
 def test_a_client_with_all_permissions_gets_everything_without_a_note(tmp_path: Path) -> None:
