@@ -135,7 +135,7 @@ impl StoreCheckpoint {
     ///
     /// # Errors
     /// [`StoreError`]: [`StoreError::Behind`] if it lacks that change.
-    pub(crate) fn confirm(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+    pub fn confirm(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         self.confirm_besides(None)
     }
 

@@ -260,7 +260,15 @@ impl Tables {
                 tables.insert(opened)
             }
         };
-        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached(), &stop).await?;
+        let reached = tables.reached();
+        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &reached, &stop).await?;
+        let has_changed = partitions.iter().any(|source::Readable { range, lost_from, .. }| {
+            lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
+        });
+        // If the right store came back after an upload to another one, the commit would name files that it lacks.
+        if let Some(checkpoint) = self.broker.store_checkpoint().filter(|_| has_changed) {
+            checkpoint.confirm().await?;
+        }
         // After the ends of the partitions, so that the schema of each record before them is known.
         let values = match led.mode.as_str() {
             "json" => ValueColumns::Json,

@@ -352,6 +352,8 @@ impl RemoteSegments {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
         };
+        // If the right store came back after an upload to another one, its state would name an object that it lacks.
+        self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
         let (name, epoch) = (self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch());
         let reading = self.node.shutdown.blocking(move || {
             let closed = job.read().map_err(|error| error.to_string())?;

@@ -57,6 +57,22 @@ def test_a_store_that_is_lost_for_good_is_given_up_in_two_steps(tmp_path: Path) 
         assert values(cluster) == table(cluster, "orders")["value"].to_pylist() == [b"kept"]
 
 
+@pytest.mark.parametrize("config", [TIERED, TABLE], ids=["tiered", "table"])
+def test_nothing_is_written_to_a_volume_that_is_unmounted_meanwhile(tmp_path: Path, config: dict[str, object]) -> None:
+    store, away = tmp_path / "store", tmp_path / "away"
+    with sl.Cluster(**settings(store)) as cluster:
+        cluster.create_topic("orders", config=config)
+        send(cluster, "before")
+        store.rename(away)
+        store.mkdir()
+        send(cluster, "meanwhile")
+        store.rmdir()
+        away.rename(store)
+        tier(cluster)
+        found = values(cluster) if config is TIERED else table(cluster, "orders")["value"].to_pylist()
+        assert sorted(found) == [b"before", b"meanwhile"]
+
+
 def test_a_topic_that_is_restored_from_another_store_waits_for_its_records(tmp_path: Path) -> None:
     store, wrong = tmp_path / "store", tmp_path / "wrong"
     with sl.Cluster(**settings(store)) as cluster:
