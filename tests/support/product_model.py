@@ -194,6 +194,12 @@ class World:
         with life.cluster.producer() as producer:
             self.keep(life, self.send(life, producer, names))
 
+    def produce_everywhere(self, life: Life) -> None:
+        """Send until each partition has had a record, because an empty tiered one waits for the right store."""
+        self.produce(life)
+        while empty := tuple(name for name in CONFIGS if 0 in life.cluster.topic(name).latest_offsets()):
+            self.produce(life, empty)
+
     @contextlib.contextmanager
     def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
         """Keep a transaction open that began before the end of another one, and commit or abort it afterwards.

@@ -113,7 +113,7 @@ class Steps(World):
         print(" ", kind)
         shutil.copytree(self.store, wrong, copy_function=os.link) if kind == "older" else wrong.mkdir()
         for each in self.lives:
-            self.produce(each)
+            self.produce_everywhere(each)
         self.tick(3)
         brokers = [each.cluster.brokers[0] for each in self.lives if kind != "unmounted"]
         for broker in brokers:
