@@ -143,7 +143,7 @@ impl Restore {
         if !restored.is_empty() {
             eprintln!(
                 "strandline: the store has no later records, no offsets of groups, no ACLs and no schemas: if values have schema \
-                 ids, restore the registry before a new schema gets one of them"
+                 ids, begin with a restored snapshot of the topic _schemas, or a new schema gets one of them"
             );
         }
         // A leader responds when it has recorded in the store that it uses the segments.
