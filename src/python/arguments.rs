@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_python_runtime::{kinds, spelling};
 use strandline_common::datetime::parse_micros;
+use strandline_python_runtime::{kinds, spelling};
 
 /// The converters of `python-runtime`. Each takes the name of a parameter and its argument.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Convert")]
