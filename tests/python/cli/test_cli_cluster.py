@@ -42,6 +42,17 @@ def partition(three: sl.Cluster, topic: str) -> Any:
     return described.partitions[0]
 
 
+def test_status_waits_for_a_cluster_that_does_not_listen_yet() -> None:
+    with sl.Cluster() as cluster:
+        cluster.brokers[0].stop()
+        command = [BINARY, "cluster", "status", "--wait", "-b", cluster.bootstrap_servers]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as waiting:
+            assert waiting.stderr is not None
+            assert "refused" in waiting.stderr.readline()
+            cluster.brokers[0].start()
+            assert waiting.wait(60) == 0
+
+
 def test_a_cluster_shows_its_state(three: sl.Cluster, run: Run) -> None:
     three.create_topic("status", partitions=2, replication_factor=3, min_insync_replicas=2)
     three.wait_healthy()
