@@ -71,6 +71,8 @@ struct Rows<R> {
     line: u64,
     /// The line after the row.
     next_line: u64,
+    /// Whether the last cell of the row has several lines.
+    ends_with_lines: bool,
     /// Whether `next` must return the same row again.
     again: bool,
     /// The number of columns, once the names are read.
@@ -115,6 +117,7 @@ impl<R: Read> Rows<R> {
             record: csv::StringRecord::new(),
             line: 0,
             next_line: 0,
+            ends_with_lines: false,
             again: false,
             columns: 0,
             empty: None,
@@ -130,6 +133,7 @@ impl<R: Read> Rows<R> {
             // The position is before the empty lines that the reader skipped. The row ends with a line, and may have others.
             let inner = self.record.iter().flat_map(str::bytes).filter(|byte| *byte == b'\n').count() as u64;
             self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
+            self.ends_with_lines = inner > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
             // With one column, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
                 self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
@@ -141,6 +145,14 @@ impl<R: Read> Rows<R> {
             if self.columns > 0 && self.record.len() > 1 {
                 self.empty.get_or_insert((self.line, 0)).1 += 1;
             }
+        }
+        if self.ends_with_lines && self.reader.get_ref().lacks_closing_mark() {
+            // That row had no line end of its own.
+            let line = self.line + 1;
+            return Err(format!(
+                "line {line} has a quotation mark that is never closed, so all later lines would be in its cell: close \
+                 it, or remove it"
+            ));
         }
         Ok(false)
     }
@@ -584,6 +596,8 @@ mod tests {
     fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
         for (text, expected) in [
             ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: put texts with ','"),
+            ("a,b\n1,x\n2,\"open\n3,y\n", "line 3 has a quotation mark that is never closed"),
+            ("a,b\n\"1,x\n2,y", "line 2 has a quotation mark that is never closed"),
             ("a,a\n1,2\n", "line 1 has two columns with the name \"a\""),
             ("1,2\n3,4\n", "line 1 has numbers instead of column names"),
             ("a,,c\n1,2,3\n", "column 2 has a value (\"2\" in line 2) but no name"),
@@ -593,6 +607,7 @@ mod tests {
             let error = read(text, &CsvOptions::default()).unwrap_err();
             assert!(error.starts_with(expected), "{text:?}: {error}");
         }
+        assert_eq!(values("a,b\n1,\"x\ny\"\n2,\"cut\n").len(), 2);
         let none = CsvOptions { header: Some(0), ..CsvOptions::default() };
         assert_eq!(read("1,x\n3,y\n", &none).unwrap().0[0].1, r#"{"column1":1,"column2":"x"}"#);
         let third = CsvOptions { header: Some(3), ..CsvOptions::default() };

@@ -34,6 +34,11 @@ impl<R: Read> Unpadded<R> {
         Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart }
     }
 
+    /// Returns whether the text has ended within a quoted cell.
+    pub(crate) fn lacks_closing_mark(&self) -> bool {
+        matches!(self.state, State::Quoted)
+    }
+
     /// Returns the byte at this distance from the next one; `None` after the end.
     #[inline]
     fn peek(&mut self, ahead: usize) -> io::Result<Option<u8>> {
