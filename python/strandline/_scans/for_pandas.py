@@ -8,6 +8,7 @@ each row, which takes longer than everything else. If no row has headers, one em
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from itertools import repeat
 from typing import Any
 
@@ -37,7 +38,8 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
             others = others.set_column(at, name, _convertible(others.select([at]), options)[0])
         frame = others.to_pandas(**options)
     columns = {name: own[name] if name in own else frame[name] for name in table.column_names}
-    # Arrow's memory is read-only. This is the only copy of a column of numbers.
+    # Arrow's memory is read-only. This is the only copy of a column of numbers; pandas leaves out times with a zone.
+    columns |= {name: it.copy() for name, it in columns.items() if isinstance(it.dtype, pd.DatetimeTZDtype)}
     return pd.DataFrame(columns, index=frame.index, copy=True)
 
 
@@ -91,7 +93,16 @@ def _own_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
             nothing = np.empty(0, dtype=object)
             nothing.setflags(write=False)
             own[name] = np.fromiter(repeat(nothing, table.num_rows), dtype=object, count=table.num_rows)
+        elif pa.types.is_nested(column.type) and has(column.type, _loses_meaning):
+            # Python lacks some times, which then become text.
+            with suppress(ValueError, OverflowError):
+                own[name] = np.fromiter(column.to_pylist(), dtype=object, count=table.num_rows)
     return own
+
+
+def _loses_meaning(kind: pa.DataType) -> bool:
+    """Return whether pyarrow drops the zone of this type within a list, or makes an integer of it within a struct."""
+    return bool(getattr(kind, "tz", None)) or (getattr(kind, "unit", None) == "ns" and not pa.types.is_time(kind))
 
 
 def _is_empty(column: pa.ChunkedArray) -> bool:

@@ -180,6 +180,25 @@ def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: 
     assert len(frame.sort_values(["c4", "key"]).query("c4 == 'b'")) == 549
 
 
+def test_a_frame_of_one_batch_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
+    producer.send(topic, {"number": 1, "share": 0.5}).result()
+    frame = topic.to_pandas(value_format="json", columns=["offset", "timestamp", "number", "share"])
+    later = frame["timestamp"][0] + pd.Timedelta("1h")
+    for name, value in {"offset": 7, "timestamp": later, "number": 2, "share": 1.5}.items():
+        frame.loc[0, name] = value
+        assert frame[name][0] == value
+
+
+@pytest.mark.parametrize("unit", ["ms", "ns"])
+def test_nested_times_keep_their_meaning_in_pandas(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
+    at, took = pd.Timestamp("2026-01-01", tz="UTC"), pd.Timedelta("90s")
+    row = {"list": [at], "struct": {"at": at, "took": took}}
+    producer.send(topic, row).result()
+    moment = pa.timestamp(unit, "UTC")
+    schema = pa.schema({"list": pa.list_(moment), "struct": pa.struct({"at": moment, "took": pa.duration(unit)})})
+    assert topic.to_pandas(value_format="json", schema=schema, columns=[*row]).to_dict("records") == [row]
+
+
 def test_parquet_has_text_for_objects_without_fields(typed: sl.Scan, tmp_path: Path) -> None:
     assert typed.write_parquet(tmp_path / "file") == 1_100
     read, expected = pq.read_table(tmp_path / "file").to_pylist(), typed.to_pyarrow().to_pylist()
