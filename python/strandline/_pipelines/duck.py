@@ -9,11 +9,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
+from strandline._sending import duck
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-_EXPORTED_WRONGLY = ("UHUGEINT", "BIGNUM", "VARINT", "BIT", "VARIANT", "TIME WITH TIME ZONE")
 
 
 def for_sql(name: str, table: pa.Table) -> pa.Table:
@@ -32,19 +31,6 @@ def _check_names(name: str, fields: list[pa.Field], path: str) -> None:
             advice = "leave one out with schema=" if path else "rename one with columns="
             raise PipelineError(f"{sentence}: {advice}")
         _check_names(name, [it.type.field(at) for at in range(it.type.num_fields)], f"{path}{it.name}.")
-
-
-def _children(kind: Any) -> list[Any]:
-    """Return the types directly within a type of DuckDB."""
-    is_nested = kind.id in ("list", "array", "struct", "tuple", "map", "union")
-    return [child for _, child in kind.children if hasattr(child, "id")] if is_nested else []
-
-
-def _check_type(column: str, kind: Any, verb: str = "is") -> None:
-    if str(kind) in _EXPORTED_WRONGLY:
-        raise PipelineError(f"column {column!r} {verb} {kind}, which DuckDB exports wrongly: cast it to VARCHAR")
-    for child in _children(kind):
-        _check_type(column, child, "contains")
 
 
 def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
@@ -75,7 +61,7 @@ def _narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
     """Return a type with 64 bits in place of each HUGEINT."""
     if kind.id == "hugeint":
         return pa.int64()
-    children = _children(kind)
+    children = duck.children(kind)
     if pa.types.is_struct(of):
         return pa.struct([it.with_type(_narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
     if pa.types.is_map(of):
@@ -89,7 +75,8 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     """Return the rows of a relation, unless their export would change them."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):
-        _check_type(column, kind)
+        for sentence in duck.wrong_exports(column, kind):
+            raise PipelineError(sentence)
     table = pa.table(relation)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):

@@ -18,8 +18,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
+from strandline._sending.duck import wrong_exports
 from strandline._sending.names import check_names
-from strandline._sending.objects import Absent, Typed, groups_of, has_one_type, single
+from strandline._sending.objects import NUMBERS, Absent, Typed, groups_of, has_one_type, single
 from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
@@ -79,7 +80,8 @@ class _Columns:
         elif self.value_format != "json":
             self.notes[name] = "objects"
             try:
-                return Typed(self.is_json, of_pandas).column(cells, not self.is_json and not has_one_type(cells, True))
+                is_mixed = not self.is_json and not has_one_type(cells, True) and not groups_of(cells) <= NUMBERS
+                return Typed(self.is_json, of_pandas).column(cells, is_mixed)
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
         return pa.array(self.texts(cells, name), pa.large_string())
@@ -272,6 +274,9 @@ def _of_frame(data: object, columns: _Columns) -> object:
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")
+    elif (duckdb := sys.modules.get("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
+        for sentence in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
+            warnings.warn(sentence, stacklevel=3)
     elif isinstance(data, dict):
         raise TypeError("data is dict: write [data] for one row, or pyarrow.table(data) for a dict of columns")
     return data

@@ -26,6 +26,8 @@ _NONE = type(None)
 _MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
 _SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
 _GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearray, bytes), (Mapping, dict))
+# The groups of cells whose join is a float.
+NUMBERS = frozenset([int, float, "float32", "float16"])
 # A union has at most 128 children.
 _CHILDREN = 100
 
@@ -277,6 +279,9 @@ class Typed:
             if not self.is_json:
                 raise
             return pa.array(_json_texts(list(cells), "value", False), pa.json_())
+        if pa.types.is_decimal128(array.type):
+            # Otherwise the schema would allow no later value with more digits than the first ones have.
+            return array.cast(pa.decimal128(38, array.type.scale))
         return array.cast(pa.large_string()) if array.type == pa.string() else array
 
 

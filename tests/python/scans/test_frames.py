@@ -178,6 +178,22 @@ def test_a_column_of_arrow_arrives_as_what_it_means(send: Send, name: str) -> No
     assert [row[name] for row in send(pa.table({name: column}))] == expected
 
 
+@pytest.mark.parametrize("value", ["'12:00:00+02'::timetz", "['101'::bit]", "{'n': '123'::bignum}"])
+def test_a_type_that_duckdb_exports_wrongly_is_named(send: Send, value: str) -> None:
+    with pytest.warns(UserWarning, match="column 'x' (is|contains) .*, which DuckDB exports wrongly"):
+        assert len(send(duckdb.sql(f"select {value} as x"))) == 1
+
+
+def test_numbers_in_dicts_stay_numbers_under_a_schema() -> None:
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        first = [{"price": Decimal("9.99"), "size": size} for size in (np.int32(3), np.float32(0.5))]
+        later = [{"price": Decimal("1999.99"), "size": 1.5}]
+        for rows in (first, later):
+            assert not producer.send_table("orders", rows, value_format="avro").failed
+        found = cluster.topic("orders").to_pyarrow(value_format="schema", columns=["price", "size"])
+    assert found.to_pylist() == first + later
+
+
 def test_intervals_and_maps_of_duckdb_are_sent(send: Send) -> None:
     rows = send(duckdb.sql("select interval 3 months as i, map {1: 'x'} as m"))
     assert rows == [{"i": "3 mons", "m": {"1": "x"}}]
