@@ -333,6 +333,8 @@ class Steps:
         """Return whether windows wait only until a partition without new rows counts as idle."""
         if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
             return False
+        # A partition that has got rows during the run never becomes idle: they are for the next run.
+        silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
         if awaited := [key for key in silent if key not in self.idleness.idle]:
             where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
             self.runner.log_once("silent", f"waits {seconds:g} s (idle=) for rows of {where}, which keeps windows open")

@@ -1,6 +1,7 @@
 """The rules of pipelines: time, idle partitions, restarts and fencing."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -54,6 +55,19 @@ def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Clu
     send(cluster, [100, 1500])
     assert run(cluster) == []
     assert run(cluster, idle="10ms") == [100]
+
+
+def test_a_run_ends_if_the_partition_that_it_waits_for_gets_a_row(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 1500])
+    with caplog.at_level("INFO", "strandline"), ThreadPoolExecutor(1) as thread:
+        running = thread.submit(run, cluster, idle="1h")
+        until("it waits", lambda: "keeps windows open" in caplog.text)
+        send(cluster, [1600], partition=1)
+        assert running.result() == []
+    assert run(cluster, idle="1h") == [100]
 
 
 def test_an_idle_input_with_a_margin_does_not_pause_the_others_for_ever(cluster: sl.Cluster) -> None:
