@@ -69,8 +69,6 @@ pub(super) struct Lifecycle {
     /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
     pub(super) probe: Arc<DiskProbe>,
-    /// Whether the disk hung at the last heartbeat.
-    hangs: AtomicBool,
 }
 
 impl Broker {
@@ -132,7 +130,6 @@ impl Lifecycle {
             recovers: AtomicBool::new(false),
             awaited_write: Mutex::default(),
             probe: Arc::default(),
-            hangs: AtomicBool::new(false),
         }
     }
 
@@ -291,7 +288,7 @@ impl Lifecycle {
         let is_late = |since: Duration| now.saturating_sub(since) >= HANGING;
         let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
             || self.probe.began().is_some_and(is_late);
-        if !self.hangs.swap(hangs, Ordering::Relaxed) && hangs {
+        if !self.node.disk_hangs.swap(hangs, Ordering::Relaxed) && hangs {
             let seconds = HANGING.as_secs();
             tracing::error!("a write to the disk has not ended after {seconds} s: this broker is fenced until it does");
         }

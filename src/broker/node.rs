@@ -2,7 +2,7 @@
 //!
 //! Every part of a broker uses some of these. Nothing here depends on the cluster's metadata.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub struct Node {
     pub rack: Option<Str>,
     /// The epoch of this broker's registration; -1 before it is registered.
     pub(super) epoch: AtomicI64,
+    /// Whether the disk hung at the last heartbeat.
+    pub(super) disk_hangs: AtomicBool,
     /// The endpoints of this broker, once it has joined.
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.

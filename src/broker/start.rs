@@ -202,6 +202,7 @@ impl Broker {
                 name_rules: dir.name_rules(),
                 rack: values.get(key::BROKER_RACK).map(Str::from),
                 epoch: AtomicI64::new(-1),
+                disk_hangs: false.into(),
                 endpoints: OnceLock::new(),
                 inter_broker,
                 properties,

@@ -18,6 +18,7 @@
 //!   brokers        with the address of their listener of that name: the unfenced ones, and for a moment those that
 //!                  this broker has just lost its connection to. If all are fenced, stopping or lost, all registered ones.
 //!                  The list is never empty, because librdkafka would forget all addresses: the connection is closed
+//!   hanging disk   the connection is closed, so that the client asks a broker that still learns of new leaders
 //!
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
@@ -29,6 +30,7 @@
 //!     contains both a new leader and the removal of the old one.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Uuid};
@@ -63,6 +65,9 @@ pub(super) async fn handle(
     request: MetadataRequest,
 ) -> Outcome<MetadataResponse> {
     let partitions: &Partitions = context.part();
+    if partitions.node.disk_hangs.load(Ordering::Relaxed) {
+        return Outcome::Close("the disk hangs, so the metadata of this broker is outdated".to_owned());
+    }
     hold(partitions, context).await;
     let mut topics = match request.topics {
         None => all(&partitions.metadata, context),

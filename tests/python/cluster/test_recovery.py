@@ -236,13 +236,15 @@ def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(
     with processes(tmp_path / "data") as cluster:
         cluster.wait_healthy()
         victim = cluster.brokers[(active_controller(cluster) + (not is_active)) % 3]
-        others = ",".join(it for at, it in enumerate(cluster.bootstrap_servers.split(",")) if at != victim.id)
-        admin = AdminClient({"bootstrap.servers": others, "log_level": 0})
+        addresses, request = cluster.bootstrap_servers.split(","), wire.request(wire.METADATA, 1, wire.array([]))
+        own = addresses.pop(victim.id)
+        admin = AdminClient({"bootstrap.servers": ",".join(addresses), "log_level": 0})
         hangs = Path(f"{switch}-{victim.pid}")
         hangs.touch()
         try:
             created = admin.create_topics([NewTopic("three", 3, 3)]) if changes_metadata else {}
-            until("the others lead", lambda: victim.id not in admin.list_topics(timeout=30).brokers)
+            until("the others lead", lambda: wire.Reader(wire.ask(addresses[0], request)[4:]).i32() == 2)
+            until("it refuses to tell its outdated leaders", lambda: isinstance(wire.ask(own, request), str))
             assert any("this broker is fenced until it does" in line for line in victim.log)
         finally:
             hangs.unlink()
