@@ -16,6 +16,13 @@ GROUP = "billing"
 
 
 @pytest.fixture(scope="module")
+def cluster() -> Iterator[sl.Cluster]:
+    """A broker without the topics of other modules, because a cluster shows only its first topics."""
+    with sl.Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
 def orders(cluster: sl.Cluster) -> sl.Topic:
     """A topic with `SALES` committed records, as many aborted ones, and a group that has read all."""
     topic = cluster.create_topic("orders-in-transactions", partitions=2)
