@@ -86,6 +86,13 @@ impl Tables {
         }
         let until = now.saturating_add(PATIENCE).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
         let new = Wait { next, until, stage: Stage::Patience };
+        if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
+            tracing::warn!(
+                partition = %name,
+                "the topic is a table, but this broker has no store, so compaction and retention wait for a day: set \
+                 object.store.url, or give the topic iceberg.mode=disabled"
+            );
+        }
         let wait = progress.waits.entry((id, name.partition)).or_insert(new);
         if wait.next != next {
             *wait = new;

@@ -146,9 +146,7 @@ impl Tables {
             // Clients come first.
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
-        if tables.store.is_some() {
-            tables.hold_records();
-        }
+        tables.hold_records();
         Ok(tables)
     }
 
@@ -255,7 +253,13 @@ impl Tables {
                     let ranges = partitions.iter().filter(|_| !led.is_compacted).map(|partition| partition.range);
                     let complete_from = ranges.map(|range| (range.partition, range.start)).collect();
                     let heir = Heir { origin, mode: &led.mode, complete_from };
-                    opened.inherit(store, heir, &self.node.shutdown, now).await?;
+                    opened.inherit(store, heir, &self.node.shutdown, now).await.inspect_err(|_| {
+                        tracing::warn!(
+                            topic = led.name,
+                            "could not copy the table of the topic's origin. If its files are lost for good, delete the \
+                             topic's config remote.log.restore.from: the table then begins with the topic's records"
+                        )
+                    })?;
                 }
                 tables.insert(opened)
             }

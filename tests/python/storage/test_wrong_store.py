@@ -121,6 +121,21 @@ def test_retention_waits_a_day_for_a_table(tmp_path: Path, config: dict[str, obj
 
 
 @pytest.mark.filterwarnings("ignore:a record for topic")
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_start_without_a_store_removes_nothing_that_a_table_lacks(tmp_path: Path, policy: str) -> None:
+    data, store = tmp_path / "data", tmp_path / "store"
+    config = {"retention.ms": 60_000, "segment.ms": 60_000, "cleanup.policy": policy, "min.cleanable.dirty.ratio": 0}
+    with sl.Cluster(data, **settings(store)) as cluster:
+        cluster.create_topic("orders", config=TABLE | config)
+    with sl.Cluster(data, clock="manual") as cluster, cluster.producer() as producer:
+        for value in "abc":
+            producer.send("orders", value, key="same", timestamp=cluster.clock.timestamp).result()
+            tier(cluster)
+    with sl.Cluster(data, **settings(store)) as cluster:
+        tier(cluster)
+        assert sorted(table(cluster, "orders")["value"].to_pylist()) == [b"a", b"b", b"c"]
+
+
 def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
     with sl.Cluster(brokers=2, iceberg=True, clock="manual", log_retention_check_interval_ms=1000) as cluster:
         topic = cluster.create_topic("orders", partitions=2, replication_factor=1, config=TABLE)
