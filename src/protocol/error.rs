@@ -110,7 +110,7 @@ errors! {
     53 TRANSACTIONAL_ID_AUTHORIZATION_FAILED final "The user lacks a permission on the transactional id: WRITE for its producer.";
     54 SECURITY_DISABLED final "Security is switched off.";
     55 OPERATION_NOT_ATTEMPTED final "Not tried, because another part of the request failed.";
-    56 KAFKA_STORAGE_ERROR retriable "The disk under the log failed.";
+    56 KAFKA_STORAGE_ERROR retriable "The disk under the log, or the object store, failed.";
     57 LOG_DIR_NOT_FOUND final "There is no such log dir.";
     58 SASL_AUTHENTICATION_FAILED final "The authentication failed.";
     59 UNKNOWN_PRODUCER_ID final "The broker does not know the producer id any more.";
