@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 # The outermost frame of the main thread.
 _program: FrameType | None = None
+_LAST_THREAD = "strandline-exit"
 _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.WeakKeyDictionary()
 
 
@@ -41,7 +42,7 @@ class _ChildExit:
 
     def register(self) -> None:
         """Add the hook to this process, unless it has it."""
-        from multiprocessing import util
+        from multiprocessing import parent_process, util
 
         if self.finalizer is None:
             # A new child drops all finalizers, also those from the import of its main module.
@@ -49,6 +50,10 @@ class _ChildExit:
         if self.finalizer is None or not self.finalizer.still_active():
             # With a negative priority, it runs after the process has joined its own children.
             self.finalizer = util.Finalize(None, self.run, exitpriority=-1000)
+        is_late = util.is_exiting() and threading.current_thread() is not threading.main_thread()
+        if is_late and parent_process() is not None:
+            # The finalizers may have run, and the child only waits for its threads.
+            threading.Thread(target=self.run_last, name=_LAST_THREAD, daemon=False).start()
 
     def run(self) -> None:
         """Close the clients after the other threads have ended, as the interpreter's exit does."""
@@ -57,6 +62,14 @@ class _ChildExit:
         if parent_process() is not None:
             threading._shutdown()  # type: ignore[attr-defined]
             _at_exit()
+
+    def run_last(self) -> None:
+        """Close the clients in a thread that outlasts those of the program."""
+        while others := [
+            it for it in threading.enumerate() if it.is_alive() and not it.daemon and it.name != _LAST_THREAD
+        ]:
+            others[0].join()
+        _at_exit()
 
 
 _CHILD_EXIT = _ChildExit()

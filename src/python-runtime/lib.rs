@@ -119,6 +119,8 @@ pub fn _at_exit(py: Python<'_>) {
             runtime.shutdown_timeout(EXIT_THREADS);
         }
     });
+    // The exception of a signal that came during the wait would interrupt the report of what is lost.
+    while py.check_signals().is_err() {}
     // If `logging` is shut down already, the warnings are dropped.
     let _ = log::all(py);
 }

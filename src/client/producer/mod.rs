@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_config::Values;
 use strandline_record::Header;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::{ClientError, Connector, Result};
 use accumulator::{Accumulator, Refused};
@@ -91,6 +91,8 @@ pub struct Producer {
     network: Arc<Network>,
     config: ProducerConfig,
     sender: Mutex<Option<JoinHandle<()>>>,
+    /// Ends the sender, also while another call of `close` waits for it.
+    stop: AbortHandle,
 }
 
 impl Producer {
@@ -106,7 +108,7 @@ impl Producer {
         let accumulator = Arc::new(Accumulator::new(config.clone(), connector.clock.clone(), rand::random()));
         let sender = Sender::new(accumulator.clone(), network.clone(), config.clone());
         let sender = connector.spawn(sender.run());
-        Ok(Producer { accumulator, network, config, sender: Mutex::new(Some(sender)) })
+        Ok(Producer { accumulator, network, config, stop: sender.abort_handle(), sender: Mutex::new(Some(sender)) })
     }
 
     /// Returns its configuration.
@@ -367,12 +369,13 @@ impl Producer {
             self.accumulator.closed.store(true, Ordering::Release);
             self.accumulator.wake.notify_one();
             let sender = self.sender.lock().take();
-            if let Some(mut sender) = sender {
+            if let Some(sender) = sender {
                 tokio::select! {
-                    _ = &mut sender => {}
-                    () = self.network.connector().clock.sleep(timeout) => sender.abort(),
+                    _ = sender => {}
+                    () = self.network.connector().clock.sleep(timeout) => {}
                 }
             }
+            self.stop.abort();
             self.accumulator.shut_down();
             self.network.close();
         })
@@ -382,9 +385,7 @@ impl Producer {
 impl Drop for Producer {
     fn drop(&mut self) {
         self.accumulator.closed.store(true, Ordering::Release);
-        if let Some(sender) = self.sender.lock().take() {
-            sender.abort();
-        }
+        self.stop.abort();
         self.network.close();
     }
 }

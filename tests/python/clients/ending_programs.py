@@ -140,7 +140,7 @@ def send() -> None:
             producer.send(TOPIC, str(number))
         if END == "close":
             producer.close()
-        elif END in ("exit", "kept in fork"):
+        elif END in ("exit", "kept in fork") or END.startswith("late"):
             kept.append(producer)
         elif END not in ("block", "fork", "spawn", "forkserver"):
             interrupt(producer.close)
@@ -156,9 +156,16 @@ async def send_later() -> None:
             interrupt(lambda: None)
 
 
+def send_after_the_main_thread() -> None:
+    threading.Thread(target=lambda: (threading.main_thread().join(), send())).start()
+
+
 if __name__ == "__main__":
+    # A shell starts its background jobs with SIGINT ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     if END.endswith(("fork", "spawn", "forkserver")):
-        child = multiprocessing.get_context(END.split()[-1]).Process(target=send)
+        target = send_after_the_main_thread if END.startswith("late") else send
+        child = multiprocessing.get_context(END.split()[-1]).Process(target=target)
         child.start()
         child.join()
     elif CLIENT.startswith("async"):

@@ -43,7 +43,7 @@ READERS = [
     ("stream", "idle handler closes", 10),
     ("stream", "idle thread closes", 10),
 ]
-CHILDREN = ["fork", "kept in fork", "spawn", "forkserver"]
+CHILDREN = ["fork", "kept in fork", "spawn", "forkserver", "late thread in fork", "late thread in spawn"]
 PRODUCERS = [
     *[("producer", end) for end in ["close", "block", "exit", "exception", "block Ctrl-C", *SIGNALS, *CHILDREN]],
     *[("async producer", end) for end in ["block", "exit", "exception", "cancel block"]],
@@ -95,19 +95,29 @@ def test_a_producer_sends_all_records(cluster: sl.Cluster, topic: sl.Topic, clie
     assert topic.record_count == 10, ended.stderr
 
 
-@pytest.mark.parametrize("rest", ["", "del producer, sent"])
-def test_records_that_cannot_be_sent_at_the_exit_are_reported(rest: str) -> None:
+ENDS_WITHOUT_A_BROKER = {
+    "exit": "",
+    "dropped": "del producer, sent",
+    "Ctrl-C at exit": "signal.signal(signal.SIGALRM, signal.default_int_handler); signal.alarm(1)",
+    "closed twice": "threading.Timer(0.3, producer.close, [0]).start(); producer.close()",
+    "handler": "signal.signal(signal.SIGALRM, lambda *_: producer.close(0)); signal.alarm(1); producer.close()",
+}
+
+
+@pytest.mark.parametrize("end", ENDS_WITHOUT_A_BROKER)
+def test_records_that_cannot_be_sent_at_the_end_are_reported(end: str) -> None:
     program = f"""
+import signal, threading
 import strandline as sl
 cluster = sl.Cluster()
-producer = cluster.producer()
+producer = cluster.producer(delivery_timeout_ms=3_600_000)
 producer.send("orders", "first").result()
 cluster.brokers[0].kill()
 sent = producer.send("orders", "second")
-{rest}
+{ENDS_WITHOUT_A_BROKER[end]}
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
-    assert "not written" in ended.stderr
+    assert ended.stderr.count("not written") == 1
 
 
 def test_a_dropped_consumer_leaves_its_last_message(
