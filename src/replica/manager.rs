@@ -408,13 +408,16 @@ impl ReplicaManager {
                 log.expire_producers(now);
                 let delay = log.config().file_delete_delay_ms;
                 let retention_ms = log.config().retention_ms.unwrap_or(-1);
-                log.enforce_retention_within(now, limits).map(|removed| (removed, delay, retention_ms))
+                let is_tiered = log.config().tiered.is_some();
+                log.enforce_retention_within(now, limits).map(|removed| (removed, delay, retention_ms, is_tiered))
             });
             match removed {
                 Ok((removed, ..)) if removed.is_empty() => {}
-                Ok((removed, delay, retention_ms)) => {
+                Ok((removed, delay, retention_ms, is_tiered)) => {
                     let (segments, bytes, partition) = (removed.len(), removed.bytes(), partition.id());
-                    if removed.expired() > 0 {
+                    if is_tiered {
+                        tracing::info!(%partition, segments, bytes, "deleted the local copies of tiered segments");
+                    } else if removed.expired() > 0 {
                         tracing::info!(%partition, segments, bytes, retention_ms, "deleted segments whose records are older than retention.ms");
                     } else {
                         tracing::info!(%partition, segments, bytes, "deleted old segments");

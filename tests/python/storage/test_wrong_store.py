@@ -10,6 +10,7 @@ from pyiceberg.exceptions import ServiceUnavailableError
 
 import strandline as sl
 from support.backups import TIERED, run, segments, settings, table, tier
+from support.brokers import start_strandline
 from support.waiting import until
 
 TABLE = {"iceberg.mode": "key_value"}
@@ -149,3 +150,16 @@ def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
 
         until("retention has deleted the records", is_deleted)
         assert table(cluster, "orders").num_rows == 2
+
+
+def test_the_log_does_not_report_a_local_copy_as_lost(tmp_path: Path) -> None:
+    tiering = {"remote.log.storage.system.enable": "true", "object.store.url": str(tmp_path / "store")}
+    intervals = {"remote.log.manager.task.interval.ms": "100", "log.retention.check.interval.ms": "100"}
+    broker = start_strandline(tmp_path, tiering | intervals)
+    try:
+        with sl.connect(broker.bootstrap) as client, client.producer() as producer:
+            producer.send(client.create_topic("orders", config=TIERED), "kept", timestamp="2020-01-01").result()
+        until("it is logged", lambda: "deleted the local copies of tiered segments" in broker.log.read_text())
+    finally:
+        broker.kill()
+    assert "older than retention.ms" not in broker.log.read_text()
