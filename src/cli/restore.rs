@@ -33,8 +33,8 @@ pub(super) struct Restore {
     /// The new data dir
     #[arg(value_name = "DATA_DIR")]
     data_dir: PathBuf,
-    /// Leave out what was written at this time or later: a time like 2026-03-01T12:00:00Z, or a duration back from now
-    /// (90s, 15m, 12h, 7d)
+    /// End each partition before its first record with this timestamp or a later one: a time like 2026-03-01T12:00:00Z,
+    /// or a duration back from now (90s, 15m, 12h, 7d)
     #[arg(long, value_name = "TIME")]
     as_of: Option<String>,
     /// Number of brokers; each gets a folder broker-ID in the data dir
