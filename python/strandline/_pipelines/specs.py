@@ -263,4 +263,5 @@ class Spec:
 
     def needs_reset(self, problem: str) -> PipelineError:
         """Return the error for a state that cannot be continued."""
-        return PipelineError(f"pipeline {self.name!r} cannot continue, because {problem}: reset() forgets its state")
+        advice = "reset() forgets its state, and its start= decides which results are written again"
+        return PipelineError(f"pipeline {self.name!r} cannot continue, because {problem}: {advice}")
