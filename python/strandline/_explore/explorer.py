@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 _NEVER = (
     "what no exploration tries: other input than that of the seed, such as a larger batch; another order of threads; "
-    "a broker that fails; and a crash inside a line or a library"
+    "a broker that fails; a library's own exceptions; and a crash inside a line or a library"
 )
 
 
@@ -337,7 +337,7 @@ class Explorer:
         found = []
         for played, result in suspects:
             finding = self._finding(played.schedule, result, self._repeats(played.schedule))
-            if not finding.failed or (result.verdict == "stuck" and self._options.allow_stuck):
+            if not finding.failed or self._is_allowed(finding):
                 self._report.doubts.append(finding)
                 continue
             found.append(finding)
@@ -354,12 +354,12 @@ class Explorer:
                 "if its lines have moved, explore it without schedule="
             )
         first = next(filter(self._fails, results), None)
-        self._report.results.append(first or next(result for result in results if result.verdict != "not reached"))
-        if first is not None:
-            is_allowed = first.verdict == "stuck" and self._options.allow_stuck
-            (self._report.doubts if is_allowed else self._report.findings).append(
-                self._finding(schedule, first, results)
-            )
+        if first is None:
+            self._report.results.append(next(result for result in results if result.verdict != "not reached"))
+        else:
+            finding = self._finding(schedule, first, results)
+            self._report.results.append(finding.result)
+            (self._report.doubts if self._is_allowed(finding) else self._report.findings).append(finding)
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
@@ -375,9 +375,14 @@ class Explorer:
     def _fails(self, result: Result) -> bool:
         return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
 
+    def _is_allowed(self, finding: Finding) -> bool:
+        return finding.result.verdict == "stuck" and self._options.allow_stuck
+
     def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
-        expect, is_stuck = self._options.expect, result.verdict == "stuck"
-        failed = sum(self._fails(other) and (other.verdict == "stuck") == is_stuck for other in repeats)
+        """Return the finding of a run. A repeat confirms it by any failure, and lost or doubled work is told first."""
+        expect, failures = self._options.expect, list(filter(self._fails, repeats))
+        result = min([result, *failures], key=lambda one: one.verdict == "stuck")
+        failed = len(failures)
         summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, failed, len(repeats), hint(schedule, result, is_loss))

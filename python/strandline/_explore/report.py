@@ -155,7 +155,7 @@ def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
             "store_offsets after the work; with other clients turn auto-commit off"
         )
     if is_loss and kind == "hold":
-        return "wait until the broker has acknowledged the records, and commit after that"
+        return "wait until the broker has acknowledged the records, and only then commit or mark the input as seen"
     if is_loss:
         return "commit or acknowledge a record only after its work is durable"
     if kind == "lose" and "Produce" in str(schedule[-1]):

@@ -68,6 +68,7 @@ class Trial:
         self._instances: list[Instance] = []
         self._zombie: Instance | None = None
         self._replaced: Instance | None = None
+        self._raised: Instance | None = None
         self._pending: list[Fault] = []
         self._armed: dict[Fault, RequestFault] = {}
         self._interrupted: set[int] = set()
@@ -146,7 +147,9 @@ class Trial:
         current = self._instances[-1]
         if self._apply_faults(current):
             return False
-        has_ended = current.exit_code is not None and not current.is_stopped
+        # The stop may reach a program that is already ending because of the fault "raise".
+        has_failed = bool(current.exit_code) and current is self._raised
+        has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
         if has_ended and (current.exit_code or (self._rules.reaches_end and not self._is_at_end())):
             if not self._living():
                 return not self._restarts(current)
@@ -319,6 +322,8 @@ class Trial:
             self._kill(current, "the program is killed")
         elif fault.kind == "kill":
             self._kill(current, None)
+        else:
+            self._raised = current
 
     def _wait_quiet(self) -> None:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""

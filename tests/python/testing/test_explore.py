@@ -94,6 +94,45 @@ def test_a_stuck_program_is_reported_with_its_stack_and_nothing_is_lost() -> Non
     assert (len(allowed.findings), len(allowed.doubts)) == (0, 1)
 
 
+def loses_once_and_then_hangs(run: Run, mark: Path) -> None:
+    with orders(run) as consumer, sl.Producer(run.bootstrap_servers) as producer:
+        for message in consumer:
+            try:
+                producer.send("invoices", message.value).result()
+            except sl.errors.InvalidRecordError:
+                if mark.exists():
+                    threading.Event().wait()
+                mark.touch()
+            consumer.commit(message)
+
+
+@pytest.mark.long
+def test_a_loss_counts_if_its_repeat_fails_in_another_way(tmp_path: Path) -> None:
+    program = partial(loses_once_and_then_hangs, mark=tmp_path / "mark")
+    [finding] = explore(program, seed=shop.three_orders, kinds=["refuse"], max_runs=1, repeats=1, timeout=5).findings
+    assert (finding.result.verdict, finding.failed) == ("lost", 1)
+
+
+def has_an_outbox(run: Run) -> None:
+    outbox = run.folder / "outbox"
+    try:
+        with orders(run) as consumer, outbox.open("ab", buffering=0) as file:
+            file.writelines(message.value + b"\n" for message in consumer)
+            consumer.commit()
+        shop.save(run, outbox.read_bytes())
+    finally:
+        # Its end takes so long that the explorer stops it, because its offsets are at the end.
+        while not run.stopping:
+            threading.Event().wait(0.01)
+
+
+def test_a_program_that_fails_while_it_is_stopped_is_started_again() -> None:
+    schedule = f"raise:test_explore.py:{has_an_outbox.__code__.co_firstlineno + 6}#1"
+    [result] = explore(has_an_outbox, outcome=shop.saved, schedule=schedule, repeats=1, **PATIENT).results
+    assert result.verdict == "clean"
+    assert "starts again" in result.story[-1]
+
+
 def commits_nothing(run: Run) -> None:
     with sl.connect(run.bootstrap_servers).consumer("orders", auto_offset_reset="earliest") as consumer:
         for message in consumer:
