@@ -11,8 +11,8 @@
 //! Any failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
 //! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
 //!
-//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), and asks to
-//! be fenced while that takes too long (`lifecycle`).
+//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), unless the
+//! disk is visibly taking its records. It asks to be fenced while that sync takes too long (`lifecycle`).
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -49,11 +49,14 @@ impl DiskProbe {
     pub(super) async fn run(self: Arc<Self>, metadata: Arc<ClusterMetadata>, fs: SharedFs, root: PathBuf) {
         let node = &metadata.node;
         loop {
+            let progress = fs.progress();
             tokio::select! {
                 () = node.socket_clock.sleep(BETWEEN_PROBES) => {}
                 () = node.shutdown.begun() => return,
             }
-            if metadata.read(|image| image.live_brokers().all(|broker| broker.id == node.id)) {
+            // A sync empties the drive's cache. Under a load of 150 MB/s, appends would wait up to a second for that.
+            let is_working = fs.progress() != progress;
+            if is_working || metadata.read(|image| image.live_brokers().all(|broker| broker.id == node.id)) {
                 continue;
             }
             let (fs, path) = (fs.clone(), root.join(PROBE));

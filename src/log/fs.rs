@@ -109,6 +109,10 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Lets the system forget, in the background, the cached pages of a range that are on the disk and not mapped. Not all
     /// systems can do that.
     fn drop_pages(&self, _path: PathBuf, _bytes: Range<u64>) {}
+    /// Returns a number that grows while the disk takes the pages of fast-growing files. Not all systems have it.
+    fn progress(&self) -> u64 {
+        0
+    }
     /// Unlinks a file. Handles and maps of the file stay valid.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a folder with its content.

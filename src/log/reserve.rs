@@ -63,6 +63,7 @@ mod tests {
 
     use super::*;
     use crate::fs::RealFs;
+    use crate::fs::faulty::Faults;
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
 
@@ -76,7 +77,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flights-0");
         let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
-        let options = options(&RealFs::shared(), path.to_str().unwrap(), config);
+        // The brokers of a Python cluster have this wrapper.
+        let fs = Faults::default().of(RealFs::shared());
+        let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
         let (mut log, _) = Log::open(options.clone()).unwrap();
         let value = "x".repeat((1 << 20) - 1000);
         let reserved = path.join(NAME);
@@ -85,8 +88,8 @@ mod tests {
             assert!(n > 30 || !reserved.exists(), "reserved after {n} MiB");
             let clock = SystemClock::shared();
             let began = clock.monotonic();
-            while n == 40 && !reserved.exists() {
-                assert!(clock.monotonic() - began < Duration::from_secs(20), "no file was reserved");
+            while n == 40 && !(reserved.exists() && fs.progress() > progress) {
+                assert!(clock.monotonic() - began < Duration::from_secs(20), "no file was reserved or written");
                 std::thread::yield_now();
             }
         }

@@ -221,6 +221,14 @@ impl FileSystem for FaultyFs {
         self.under.link(file, name)
     }
 
+    fn reserve(&self, path: &Path, len: u64) {
+        self.under.reserve(path, len);
+    }
+
+    fn progress(&self) -> u64 {
+        self.under.progress()
+    }
+
     fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
         self.under.drop_pages(path, bytes);
     }

@@ -112,6 +112,10 @@ impl FileSystem for RealFs {
         writeback::drop_pages(path, bytes);
     }
 
+    fn progress(&self) -> u64 {
+        writeback::steps_taken()
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }

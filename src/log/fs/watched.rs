@@ -87,6 +87,10 @@ impl FileSystem for WatchedFs {
         self.under.reserve(path, len);
     }
 
+    fn progress(&self) -> u64 {
+        self.under.progress()
+    }
+
     fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
         self.under.drop_pages(path, bytes);
     }

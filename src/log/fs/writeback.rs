@@ -17,6 +17,13 @@ const PAGE: u64 = 4096;
 /// How many steps may wait for the disk. Later ones are left to the system.
 const MAX_WAITING: usize = 128;
 
+static STEPS_TAKEN: AtomicU64 = AtomicU64::new(0);
+
+/// Returns how many steps the disks of this process have taken. A disk that hangs takes a few, and then holds up all.
+pub(super) fn steps_taken() -> u64 {
+    STEPS_TAKEN.load(Ordering::Relaxed)
+}
+
 /// How far a file was handed to the disk.
 #[derive(Debug, Default)]
 pub(super) struct Writeback(AtomicU64);
@@ -68,7 +75,10 @@ fn queue() -> Option<&'static SyncSender<Step>> {
         let run = move || {
             for step in steps {
                 match step {
-                    Step::Write(file, bytes) => start_to_write(&file, &bytes),
+                    Step::Write(file, bytes) => {
+                        start_to_write(&file, &bytes);
+                        STEPS_TAKEN.fetch_add(1, Ordering::Relaxed);
+                    }
                     Step::Drop(path, bytes) => forget(&path, &bytes),
                 }
             }
