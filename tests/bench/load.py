@@ -205,7 +205,8 @@ def steady(bootstrap: str, topic: str, seconds: int, rate: int, size: int, linge
         # A late load catches up, and the time that a record waited for it counts.
         due = n / 1000
         while (early := due - (time.monotonic() - begun)) > 0:
-            producer.poll(early)
+            # A shorter timeout is rounded down to 0, and the loop would take a whole core away from the brokers.
+            producer.poll(max(early, 0.001))
         producer.produce_batch(topic, others, partition=0)
         producer.produce(topic, struct.pack("<d", due) + bytes(size - 8), partition=0, on_delivery=on_delivery)
     left = producer.flush(60)
