@@ -1,6 +1,6 @@
 """Rows between a JSON topic and a frame, beside polars, DuckDB and pyarrow on a file of the same lines. Prints a table.
 
-Times are those of the whole process, with the broker, and medians of three runs. The peer is the fastest one.
+Times are those of the whole process, with the broker, and medians of five runs. The peer is the fastest one.
 """
 
 import statistics
@@ -20,21 +20,23 @@ from strandline import demo
 Work = Callable[[], object]
 
 
-def times(work: Work) -> tuple[float, float]:
-    """Return the wall and CPU seconds."""
+def times(work: Work) -> tuple[float, str]:
+    """Return the median wall time of five runs, and the cells for the wall time with its range and for the CPU time."""
     runs = []
-    for _ in range(3):
+    for _ in range(5):
         wall, cpu = time.perf_counter(), time.process_time()
         work()
         runs.append((time.perf_counter() - wall, time.process_time() - cpu))
-    return statistics.median(wall for wall, _ in runs), statistics.median(cpu for _, cpu in runs)
+    walls, cpus = zip(*runs, strict=True)
+    wall = statistics.median(walls)
+    return wall, f"{wall:.3f} ({min(walls):.3f} to {max(walls):.3f}) | {statistics.median(cpus):.3f}"
 
 
 def row(label: str, ours: Work, **peers: Work) -> None:
     """Print a row of the table."""
-    wall, cpu = times(ours)
-    (their_wall, their_cpu), peer = min((times(work), name) for name, work in peers.items())
-    print(f"| {label} | {wall:.3f} | {cpu:.3f} | {peer} | {their_wall:.3f} | {their_cpu:.3f} |", flush=True)
+    _, cells = times(ours)
+    (_, their_cells), peer = min((times(work), name) for name, work in peers.items())
+    print(f"| {label} | {cells} | {peer} | {their_cells} |", flush=True)
 
 
 def events(count: int) -> pl.DataFrame:
