@@ -379,7 +379,7 @@ class Explorer:
         return finding.result.verdict == "stuck" and self._options.allow_stuck
 
     def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
-        """Return the finding of a run. A repeat confirms it by any failure, and lost or doubled work is told first."""
+        """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda one: one.verdict == "stuck")
         failed = len(failures)

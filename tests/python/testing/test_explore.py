@@ -94,22 +94,24 @@ def test_a_stuck_program_is_reported_with_its_stack_and_nothing_is_lost() -> Non
     assert (len(allowed.findings), len(allowed.doubts)) == (0, 1)
 
 
-def loses_once_and_then_hangs(run: Run, mark: Path) -> None:
+def loses_once_and_then_breaks(run: Run, mark: Path) -> None:
+    broken = run.folder / "broken"
+    assert not broken.exists()
     with orders(run) as consumer, sl.Producer(run.bootstrap_servers) as producer:
         for message in consumer:
             try:
                 producer.send("invoices", message.value).result()
             except sl.errors.InvalidRecordError:
                 if mark.exists():
-                    threading.Event().wait()
+                    broken.touch()
+                    raise
                 mark.touch()
             consumer.commit(message)
 
 
-@pytest.mark.long
 def test_a_loss_counts_if_its_repeat_fails_in_another_way(tmp_path: Path) -> None:
-    program = partial(loses_once_and_then_hangs, mark=tmp_path / "mark")
-    [finding] = explore(program, seed=shop.three_orders, kinds=["refuse"], max_runs=1, repeats=1, timeout=5).findings
+    program = partial(loses_once_and_then_breaks, mark=tmp_path / "mark")
+    [finding] = explore(program, kinds=["refuse"], max_runs=1, repeats=1, **PATIENT).findings
     assert (finding.result.verdict, finding.failed) == ("lost", 1)
 
 
