@@ -1,6 +1,8 @@
 # The site of the manual: `make docs` builds it in `site`.
 site_name: Strandline
 theme:
+  # With the reader's own fonts, the site loads nothing from another host.
+  font: false
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
 extra_css: [site.css]
 plugins:
