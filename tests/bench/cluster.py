@@ -1,20 +1,27 @@
 """All measurements of three brokers."""
 
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from cluster_failures import by_itself, hung, killed
 from cluster_load import KINDS, loaded, running, starting
-from measures import Figures, Sizes
+from measures import Sizes
+from process import give_room
+from report import Figures
 
 
-def cluster(kind: str, folder: Path, sizes: Sizes) -> Figures:
-    """Return all figures of three brokers of one kind."""
-    figures = starting(kind, folder / "start")
+def cluster(kind: str, folder: Path, sizes: Sizes) -> Iterator[Figures]:
+    """Yield all figures of three brokers of one kind. Each run of the failures has new brokers."""
     with running(KINDS[kind], folder / "load") as three:
-        figures |= loaded(kind, three, sizes)
+        yield from loaded(kind, three, sizes)
+    for run in range(sizes.runs):
+        give_room(folder)
+        started = time.monotonic()
+        with running(KINDS[kind], folder / f"failures-{run}") as three:
+            yield starting(kind, three, started)
+            if kind == "strandline":
+                yield hung(three)
+            yield killed(three)
         if kind == "strandline":
-            figures |= hung(three)
-        figures |= killed(three)
-    if kind == "strandline":
-        figures |= by_itself(folder, sizes)
-    return figures
+            yield by_itself(folder / f"ours-{run}", sizes)

@@ -14,8 +14,9 @@ from pathlib import Path
 from cluster_load import PATIENCE, QUIET, Three, create, leader, parts
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from measures import LOAD, Figures, Sizes, measured
+from measures import LOAD, Sizes, measured
 from process import busy_seconds, give_room, raise_file_limit
+from report import Figures
 
 import strandline as sl
 from support.nodes import Nodes

@@ -1,20 +1,18 @@
 """Measures the cost of replication: three brokers of each kind under the same load."""
 
 import contextlib
-import json
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, PartitionMetadata
-from measures import LOAD, TABLES, Figures, Sizes, measured, medians
+from measures import LOAD, TABLES, Sizes, latency, measured, named
 from process import cpu_seconds, resident_mib
+from report import Figures
 
 from support.brokers import SERVER_JVM
 from support.nodes import Kafka, Node, Nodes, Ours
@@ -96,15 +94,13 @@ def first_record(three: Three) -> None:
     consumer.close()
 
 
-def starting(kind: str, folder: Path) -> Figures:
+def starting(kind: str, three: Three, started: float) -> Figures:
     """Return the time from the start until a replicated record was read, and the memory of the three brokers."""
     if kind == "strandline":
         return measured(FIRST, "three")
-    started = time.monotonic()
-    with running(KINDS[kind], folder) as three:
-        first_record(three)
-        seconds = time.monotonic() - started
-        return {"three start": seconds * 1e3, "three resident": sum(map(resident_mib, three.pids().values()))}
+    first_record(three)
+    seconds = time.monotonic() - started
+    return {"three start": seconds * 1e3, "three resident": sum(map(resident_mib, three.pids().values()))}
 
 
 def produced(three: Three, topic: str, count: int, size: int, client: Path, *batch: int) -> Figures:
@@ -112,31 +108,16 @@ def produced(three: Three, topic: str, count: int, size: int, client: Path, *bat
     # Otherwise the system would still write the data of the previous step.
     os.sync()
     before = three.cpu()
-    figures = measured(client, "produce", three.bootstrap, topic, count, size, *batch)
+    runs = [1] if client == TABLES else []
+    figures = measured(client, *runs, "produce", three.bootstrap, topic, count, size, *batch)
     cpu = (three.cpu() - before) / (count * size / 1e9)
     return {"cpu": cpu, "rate": figures["mb_per_second"], "client": figures["client_cores"]}
 
 
-def latency(three: Three, seconds: int) -> Figures:
-    """Return the latency from `produce()` in one process to `poll()` in another, at 1,000 records a second."""
-    create(three, "ticks")
-    # As before a load.
-    os.sync()
-    arguments = [sys.executable, str(LOAD), "listen", three.bootstrap, "ticks", str(seconds * 1000)]
-    with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as listener:
-        assert listener.stdout is not None
-        assert listener.stdout.readline() == "ready\n"
-        measured(LOAD, "tick", three.bootstrap, "ticks", seconds, 1000)
-        last, _ = listener.communicate(timeout=120)
-    figures: Figures = json.loads(last)
-    return figures
-
-
-def loaded(kind: str, three: Three, sizes: Sizes) -> Figures:
+def loaded(kind: str, three: Three, sizes: Sizes) -> Iterator[Figures]:
     """Return the cost of producing for all brokers, and the age of records when they are read."""
     create(three, "warm")
     produced(three, "warm", sizes.produced // 2, 1024, LOAD, 1_000_000)
-    figures: Figures = {}
     # Enough small records, so that the first second does not dominate the result.
     for name, count, size, client, *batch in (
         ("1 KiB", sizes.produced // 2, 1024, LOAD, 1_000_000),
@@ -146,10 +127,10 @@ def loaded(kind: str, three: Three, sizes: Sizes) -> Figures:
     ):
         topic = name.replace(" ", "-")
         create(three, topic)
-        rates = medians(sizes, partial(produced, three, topic, count, size, client, *batch))
-        figures |= {f"three {name} {figure}": value for figure, value in rates.items()}
+        for _ in range(sizes.runs):
+            yield named(f"three {name} {{}}", produced(three, topic, count, size, client, *batch))
     if kind == "strandline":
         # Three Apache Kafka brokers on two cores cannot sustain this rate, so the consumer would never reach the end.
-        ages = latency(three, sizes.seconds)
-        figures |= {"three p50": ages["p50_ms"], "three p99": ages["p99_ms"]}
-    return figures
+        for run in range(sizes.runs):
+            create(three, f"ticks-{run}")
+            yield named("three {}", latency(three.bootstrap, f"ticks-{run}", sizes.seconds))

@@ -10,7 +10,6 @@ import os
 import statistics
 import sys
 import tempfile
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -22,8 +21,9 @@ import cluster_failures
 import cluster_load
 import measures
 import run
-from measures import FULL, GROUPS, LOAD, RECORD, TABLES, Figures, load, loaded, measured
+from measures import FULL, GROUPS, LOAD, RECORD, TABLES, load, loaded, measured, measured_runs
 from process import raise_file_limit
+from report import RUNS, Figures, Row, collected, of_brokers, publish, shown
 
 from support.brokers import Broker
 from support.topics import create, wake_groups
@@ -34,18 +34,18 @@ PRODUCED, READ = 4_883_000, 1_000_000
 SHORT_SESSIONS = {"broker.session.timeout.ms": "2000", "broker.heartbeat.interval.ms": "400"}
 
 ROWS = [
-    run.Row("large cpu", "produce 5 GB of 1 KiB records, broker CPU", "s/GB", ""),
-    run.Row("large rate", "the same, throughput", "MB/s", "", more_is_better=True),
-    run.Row("replay cpu", "read the first of these 5 GB again, broker CPU", "s/GB", ""),
-    run.Row("replay rate", "the same, throughput", "MB/s", "", more_is_better=True),
-    run.Row("small cpu", "produce 5 GB in batches of 16 KiB, broker CPU", "s/GB", ""),
-    run.Row("p99", "three replicas, 50,000 records of 1,000 B a second for a minute, p99", "ms", ""),
-    run.Row("arrow", "our client reads 1 KiB records over TCP to Arrow", "MB/s", "", more_is_better=True),
-    run.Row("hung", "a leader hangs, with short sessions: longest gap between acknowledgements", "s", ""),
-    run.Row("left", "a member leaves a group of 100: until it is stable", "s", ""),
-    run.Row("connections", "5,000 idle connections, more memory", "MiB", ""),
-    run.Row("start", "start to first answer", "ms", ""),
-    run.Row("resident", "idle resident memory", "MiB", ""),
+    Row("large cpu", "produce 5 GB of 1 KiB records, broker CPU", "s/GB"),
+    Row("large rate", "the same, throughput", "MB/s", more_is_better=True),
+    Row("replay cpu", "read the first of these 5 GB again, broker CPU", "s/GB"),
+    Row("replay rate", "the same, throughput", "MB/s", more_is_better=True),
+    Row("small cpu", "produce 5 GB in batches of 16 KiB, broker CPU", "s/GB"),
+    Row("p99", "three replicas, 50,000 records of 1,000 B a second for a minute, p99", "ms"),
+    Row("arrow", "our client reads 1 KiB records over TCP to Arrow", "MB/s", more_is_better=True),
+    Row("hung", "a leader hangs, with short sessions: longest gap between acknowledgements", "s"),
+    Row("left", "a member leaves a group of 100: until it is stable", "s"),
+    Row("connections", "5,000 idle connections, more memory", "MiB"),
+    Row("start", "start to first answer", "ms"),
+    Row("resident", "idle resident memory", "MiB"),
 ]
 
 
@@ -104,7 +104,8 @@ def arrow(peer: Peer) -> Figures:
     with peer.one() as broker:
         create(broker.bootstrap, "table")
         load("produce", broker, "table", FULL.small, RECORD, 1_000_000)
-        return {"arrow": measured(TABLES, "read", "strandline", broker.bootstrap, "table", FULL.small, RECORD)["read"]}
+        reads = measured_runs(TABLES, 3, "read", "strandline", broker.bootstrap, "table", FULL.small, RECORD)
+        return {"arrow": statistics.median(figures["read"] for figures in reads)}
 
 
 def hung(peer: Peer) -> Figures:
@@ -125,30 +126,14 @@ def left(peer: Peer) -> Figures:
 MEASURES: dict[str, Callable[[Peer], Figures]] = {
     **{measure.__name__: measure for measure in (large, small, steady, arrow, hung, left)},
     "connections": lambda peer: measures.connections(peer.start, peer.folder, FULL),
-    "starting": lambda peer: measures.starting(peer.start, peer.folder, measures.QUICK),
+    "starting": lambda peer: measures.starting(peer.start, peer.folder),
 }
-
-
-def table(found: dict[str, dict[str, list[float]]]) -> list[str]:
-    """Return the medians and the ranges in Markdown."""
-
-    def cell(runs: list[float]) -> str:
-        return "{} ({} to {})".format(*(run.shown(of(runs)) for of in (statistics.median, min, max))) if runs else "-"
-
-    lines = ["| median (range) | Apache Kafka 4.4.0 | strandline | times better |", "|---|---|---|---|"]
-    for row in ROWS:
-        theirs, ours = found["kafka"][row.figure], found["strandline"][row.figure]
-        medians = [statistics.median(runs) if runs else None for runs in (theirs, ours)]
-        better = run.times(*(reversed(medians) if row.more_is_better else medians))
-        if theirs or ours:
-            lines.append(f"| {row.label}, {row.unit} | {cell(theirs)} | {cell(ours)} | {better} |")
-    return lines
 
 
 def main() -> None:
     """Measure, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--peers", choices=["both", "kafka", "strandline"], default="both")
     parser.add_argument("--only", default=",".join(MEASURES), help="which measures, by comma")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
@@ -157,20 +142,17 @@ def main() -> None:
     os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
     raise_file_limit()
     settings = dict(setting.split("=", 1) for setting in chosen.set)
-    found: dict[str, dict[str, list[float]]] = {"kafka": defaultdict(list), "strandline": defaultdict(list)}
+    found = {"kafka": collected(), "strandline": collected()}
     for measure in chosen.only.split(","):
         for name in chosen.runs * (list(found) if chosen.peers == "both" else [chosen.peers]):
             with tempfile.TemporaryDirectory(prefix=f"bench-{name}-") as folder:
                 figures = MEASURES[measure](Peer(name, Path(folder), settings))
             # Otherwise the next run would wait while the file system frees the blocks of this one.
             os.sync()
-            print(f"{name}: " + ", ".join(f"{key} {run.shown(value)}" for key, value in figures.items()), flush=True)
+            print(f"{name}: " + ", ".join(f"{key} {shown(value)}" for key, value in figures.items()), flush=True)
             for key, value in figures.items():
                 found[name][key].append(value)
-    lines = [*table(found), "", f"{run.machine()} Each figure is of {chosen.runs} runs."]
-    print("\n".join(lines))
-    if chosen.write:
-        run.write("bench-costs", lines)
+    publish("costs", of_brokers("", ROWS, found), write=chosen.write)
 
 
 if __name__ == "__main__":

@@ -1,21 +1,18 @@
 """Measures copies of a cluster in this process: how long a fork takes, its disk space, and how long producers wait.
 
-    python tests/bench/forks.py [--gb 10]
-
-Prints the table of docs/benchmarks.md.
+python tests/bench/forks.py [--gb 10] [--write]
 """
 
 import argparse
 import os
-import statistics
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import strandline as sl
+from report import RUNS, Figures, collected, of_figures, publish
 
-ROUNDS = 20
+import strandline as sl
 
 
 def milliseconds(work: Callable[[], object]) -> float:
@@ -39,19 +36,20 @@ def fork_and_close(cluster: sl.Cluster) -> tuple[float, int]:
         return took, new_bytes(copy.data_dir)
 
 
-def small() -> float:
-    """Return the median time to fork a cluster with 10 topics, as a test would."""
+def small() -> Iterator[Figures]:
+    """Yield the time to fork a cluster with 10 topics, as a test would."""
     with sl.Cluster() as cluster:
         for number in range(10):
             cluster.create_topic(f"t{number}")
         with cluster.producer() as producer:
             for number in range(1000):
                 producer.send(f"t{number % 10}", str(number))
-        return statistics.median(fork_and_close(cluster)[0] for _ in range(ROUNDS))
+        for _ in range(RUNS):
+            yield {"fork of 10 topics with 1,000 records, ms": fork_and_close(cluster)[0]}
 
 
-def large(size: int) -> tuple[float, float, float, float]:
-    """Return the time and MB to fork a cluster with `size` bytes, and the longest wait of a producer."""
+def large(size: int) -> Iterator[Figures]:
+    """Yield the time and MB to fork a cluster with `size` bytes, and the longest wait of a producer."""
     with sl.Cluster() as cluster:
         cluster.create_topic("log", partitions=10)
         value = os.urandom(100_000)
@@ -69,28 +67,30 @@ def large(size: int) -> tuple[float, float, float, float]:
         writer = threading.Thread(target=write)
         writer.start()
         try:
-            time.sleep(1)
-            alone = max(waits)
-            waits.clear()
-            copies = [fork_and_close(cluster) for _ in range(5)]
+            for _ in range(RUNS):
+                waits.clear()
+                time.sleep(1)
+                alone = max(waits)
+                waits.clear()
+                took, space = fork_and_close(cluster)
+                yield {
+                    f"fork of {size / 1e9:.3g} GB, ms": took,
+                    "the same, new space on the disk, MB": space / 1e6,
+                    "longest wait of a producer for an acknowledgement meanwhile, ms": max(waits),
+                    "the same in a second without forks, ms": alone,
+                }
         finally:
             done.set()
             writer.join()
-        return statistics.median(took for took, _ in copies), max(size for _, size in copies) / 1e6, alone, max(waits)
 
 
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--gb", type=float, default=10)
-    size = int(parser.parse_args().gb * 1e9)
-    took, space, alone, wait = large(size)
-    print("| copies of a cluster in this process | |\n|---|---|")
-    print(f"| fork of 10 topics with 1,000 records, ms | {small():.3g} |")
-    print(f"| fork of {size / 1e9:.3g} GB, ms | {took:.3g} |")
-    print(f"| the same, new space on the disk, MB | {space:.3g} |")
-    print(f"| longest wait of a producer for an acknowledgement meanwhile, ms | {wait:.3g} |")
-    print(f"| the same in a second without forks, ms | {alone:.3g} |")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    given = parser.parse_args()
+    publish("forks", of_figures("", collected([*small(), *large(int(given.gb * 1e9))])), write=given.write)
 
 
 if __name__ == "__main__":

@@ -1,18 +1,17 @@
-"""How fast a topic becomes an Iceberg table. Prints one line of JSON.
+"""How fast a topic becomes an Iceberg table.
 
-iceberg.py [COUNT]      records of 235 B in JSON, by default a million, in one partition of a cluster in this process
+    iceberg.py [COUNT] [--write]
 
-| figure | what it is |
-|---|---|
-| `json`, `key_value` | MB of values that reach a table in a second of one core, by `iceberg.mode` |
-| `files` | the size of the table's files as a share of the values |
+The records are 235 B of JSON, by default half a million, in one partition of a cluster in this process.
 """
 
+import argparse
 import json
-import sys
 import tempfile
 import time
 from pathlib import Path
+
+from report import RUNS, Figures, collected, of_figures, publish
 
 import strandline as sl
 
@@ -38,7 +37,7 @@ def value(number: int) -> bytes:
     return text[:-1] + b', "padding": "' + b"x" * (235 - len(text) - 15) + b'"}'
 
 
-def measured(mode: str, values: list[bytes]) -> tuple[float, float]:
+def measured(mode: str, values: list[bytes]) -> Figures:
     """Return the MB a second of a core, and the share of the files."""
     with tempfile.TemporaryDirectory() as folder, sl.Cluster(folder, iceberg=True, clock="manual") as cluster:
         cluster.create_topic("orders")
@@ -52,16 +51,21 @@ def measured(mode: str, values: list[bytes]) -> tuple[float, float]:
         cluster.clock.advance("2m")
         used = time.process_time() - before
         files = sum(file.stat().st_size for file in Path(folder, "warehouse").rglob("*.parquet"))
-        return size / used / 1e6, files / size
+        return {
+            f"`iceberg.mode={mode}`, MB a second of a core": size / used / 1e6,
+            f"`iceberg.mode={mode}`, the files as % of the values": 100 * files / size,
+        }
 
 
 def main() -> None:
     """Measure, and print the figures."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
-    values = [value(number) for number in range(count // 10)]
-    found = {mode: sorted(measured(mode, values) for _ in range(3))[1] for mode in ("json", "key_value")}
-    shares = {mode: share for mode, (_, share) in found.items()}
-    print(json.dumps({**{mode: speed for mode, (speed, _) in found.items()}, "files": shares}))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("count", nargs="?", type=int, default=500_000)
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    given = parser.parse_args()
+    values = [value(number) for number in range(given.count // 10)]
+    found = collected(measured(mode, values) for mode in RUNS * ("json", "key_value"))
+    publish("iceberg", of_figures("JSON values of 235 B", found), write=given.write)
 
 
 main()

@@ -1,12 +1,12 @@
-"""The measurements, each with a new broker or one that was loaded before."""
+"""The measurements, each with a new broker or one that was loaded before. They yield the figures of each run."""
 
 import contextlib
 import json
 import os
 import socket
-import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Protocol
 
 from confluent_kafka.admin import AdminClient, NewTopic
-from process import cpu_seconds, resident_mib
+from process import cpu_seconds, give_room, resident_mib
+from report import RUNS, Figures
 from secure import AUTHORIZER, Tls, acls, cpu_of
 
 from support import wire
@@ -32,8 +33,6 @@ SHARES = Path(__file__).with_name("shares.py")
 WORKERS = Path(__file__).with_name("workers.py")
 RECORD = 1024
 
-Figures = dict[str, float]
-
 
 @dataclass(frozen=True)
 class Sizes:
@@ -45,9 +44,8 @@ class Sizes:
     partitions: int
     log: int  # records of 1 KiB in the log that is recovered
     connections: int
-    starts: int
     small: int  # records of 100 bytes that a Python client sends and reads
-    repeats: int  # runs of each rate, of which the median counts
+    runs: int  # of each figure
     counted: int  # records that are counted without being read
     tests: int  # that a pytest run has
     awaited: int  # sends that are awaited together
@@ -58,19 +56,18 @@ class Sizes:
     acls: int  # entries for access control
     shared: int  # records of 1 KiB that a share group reads
     handled: int  # messages whose handler waits 10 ms
-    steady: int  # seconds at 50,000 records a second
     backlog: int  # records of 1 KiB that are read while others are produced
 
 
 FULL = Sizes(
-    produced=500_000, small_batches=200_000, seconds=10, partitions=10_000, log=2_000_000, connections=5_000, starts=3,
-    small=500_000, repeats=3, counted=10_000_000, tests=50, awaited=50_000, members=100, groups=10_000,
-    transactions=600, handshakes=400, acls=10_000, shared=300_000, handled=6_400, steady=20, backlog=500_000,
+    produced=250_000, small_batches=100_000, seconds=4, partitions=2_000, log=1_000_000, connections=5_000,
+    small=500_000, runs=RUNS, counted=10_000_000, tests=50, awaited=50_000, members=100, groups=10_000,
+    transactions=400, handshakes=200, acls=10_000, shared=150_000, handled=3_200, backlog=500_000,
 )  # fmt: skip
 QUICK = Sizes(
-    produced=100_000, small_batches=50_000, seconds=3, partitions=500, log=100_000, connections=200, starts=1,
-    small=100_000, repeats=1, counted=1_000_000, tests=5, awaited=10_000, members=10, groups=200,
-    transactions=200, handshakes=200, acls=1_000, shared=50_000, handled=3_200, steady=3, backlog=100_000,
+    produced=100_000, small_batches=50_000, seconds=3, partitions=500, log=100_000, connections=200,
+    small=100_000, runs=1, counted=1_000_000, tests=5, awaited=10_000, members=10, groups=200,
+    transactions=200, handshakes=200, acls=1_000, shared=50_000, handled=3_200, backlog=100_000,
 )  # fmt: skip
 
 
@@ -94,14 +91,18 @@ def running(start: Start, folder: Path) -> Iterator[Broker]:
 
 
 def measured(script: Path, *arguments: object, config: dict[str, str] | None = None) -> Figures:
-    """Run a script, and return the figures from the last line of its output."""
+    """Run a script that measures once, and return its figures."""
+    return measured_runs(script, *arguments, config=config)[-1]
+
+
+def measured_runs(script: Path, *arguments: object, config: dict[str, str] | None = None) -> list[Figures]:
+    """Run a script, and return the figures that it prints, as one JSON object for each run."""
     command = [sys.executable, str(script), *map(str, arguments)]
     environment = {**os.environ, "LOAD_CONFIG": json.dumps(config or {})}
     ran = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     if ran.returncode:
         raise RuntimeError(f"{script.name} {arguments[0]}: {ran.stderr.strip() or ran.stdout}")
-    figures: Figures = json.loads(ran.stdout.splitlines()[-1])
-    return figures
+    return [json.loads(line) for line in ran.stdout.splitlines() if line.startswith("{")]
 
 
 def load(command: str, broker: Broker, topic: str, *numbers: int, config: dict[str, str] | None = None) -> Figures:
@@ -126,51 +127,51 @@ def loaded(
     return figures | {"cpu_per_gb": figures["cpu"] / (count * RECORD / 1e9)}
 
 
-def medians(sizes: Sizes, run: Callable[[], Figures]) -> Figures:
-    """Repeat a run, and return the median of each figure."""
-    runs = [run() for _ in range(sizes.repeats)]
-    return {name: statistics.median(figures[name] for figures in runs) for name in runs[0]}
+def named(pattern: str, figures: Figures) -> Figures:
+    """Return the figures with each name put into a pattern."""
+    return {pattern.format(name): value for name, value in figures.items()}
 
 
-def throughput(start: Start, folder: Path, sizes: Sizes) -> Figures:
-    """Measure throughput with large and small batches, latency, and idle connections, with one warm broker."""
+def repeated(measure: Callable[[Start, Path, Sizes], Figures]) -> Callable[[Start, Path, Sizes], Iterator[Figures]]:
+    """Repeat a measure that needs a new broker for each run."""
+
+    def runs(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
+        for _ in range(sizes.runs):
+            yield measure(start, Path(tempfile.mkdtemp(dir=folder)), sizes)
+            give_room(folder)
+
+    return runs
+
+
+def throughput(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
+    """Measure consuming and latency, with one warm broker. `costs.py` measures producing."""
+    count = sizes.produced * 3
     with running(start, folder) as broker:
-        create(broker.bootstrap, "warm")
-        load("produce", broker, "warm", sizes.produced, RECORD, 1_000_000)
-        load("produce", broker, "warm", sizes.small_batches, RECORD, 16 << 10)
-        load("consume", broker, "warm", sizes.produced)
         create(broker.bootstrap, "large")
-        produced = medians(sizes, lambda: loaded("produce", broker, "large", sizes.produced, RECORD, 1_000_000))
-        create(broker.bootstrap, "small")
-        small = medians(sizes, lambda: loaded("produce", broker, "small", sizes.small_batches, RECORD, 16 << 10))
-        consumed = medians(sizes, lambda: loaded("consume", broker, "large", sizes.produced * sizes.repeats))
-        ages = latency(broker, sizes.seconds)
-        return {
-            "produce cpu": produced["cpu_per_gb"],
-            "produce rate": produced["mb_per_second"],
-            "small cpu": small["cpu_per_gb"],
-            "small rate": small["mb_per_second"],
-            "consume cpu": consumed["cpu_per_gb"],
-            "consume rate": consumed["mb_per_second"],
-            "consume client": consumed["client_cores"],
-            "p50": ages["p50_ms"],
-            "p99": ages["p99_ms"],
-        }
+        load("produce", broker, "large", count, RECORD, 1_000_000)
+        load("produce", broker, "large", sizes.small_batches, RECORD, 16 << 10)
+        load("consume", broker, "large", count)
+        for run in range(sizes.runs):
+            read = loaded("consume", broker, "large", count)
+            yield named(
+                "consume {}", {"cpu": read["cpu_per_gb"], "rate": read["mb_per_second"], "client": read["client_cores"]}
+            )
+            create(broker.bootstrap, f"ticks-{run}")
+            yield latency(broker.bootstrap, f"ticks-{run}", sizes.seconds)
 
 
-def latency(broker: Broker, seconds: int) -> Figures:
+def latency(bootstrap: str, topic: str, seconds: int) -> Figures:
     """Return the latency from `produce()` in one process to `poll()` in another, at 1,000 records a second."""
-    create(broker.bootstrap, "ticks")
     # As before a load.
     os.sync()
-    arguments = [sys.executable, str(LOAD), "listen", broker.bootstrap, "ticks", str(seconds * 1000)]
+    arguments = [sys.executable, str(LOAD), "listen", bootstrap, topic, str(seconds * 1000)]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as listener:
         assert listener.stdout is not None
         assert listener.stdout.readline() == "ready\n"
-        load("tick", broker, "ticks", seconds, 1000)
+        measured(LOAD, "tick", bootstrap, topic, seconds, 1000)
         last, _ = listener.communicate(timeout=60)
-    figures: Figures = json.loads(last)
-    return figures
+    ages = json.loads(last)
+    return {"p50": ages["p50_ms"], "p99": ages["p99_ms"]}
 
 
 def first_answer(broker: Broker) -> None:
@@ -185,21 +186,17 @@ def first_answer(broker: Broker) -> None:
         time.sleep(0.001)
 
 
-def starting(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def starting(start: Start, folder: Path) -> Figures:
     """Return the time until a process with an existing data dir gives its first response, and its idle memory."""
     with running(start, folder) as broker:
         first_answer(broker)
         broker.stop()
-    times = []
-    for _ in range(sizes.starts):
-        before = time.monotonic()
-        with running(start, folder) as broker:
-            first_answer(broker)
-            times.append(time.monotonic() - before)
-            time.sleep(3)
-            resident = resident_mib(broker.process.pid)
-            broker.stop()
-    return {"start": sorted(times)[len(times) // 2] * 1000, "resident": resident}
+    before = time.monotonic()
+    with running(start, folder) as broker:
+        first_answer(broker)
+        seconds = time.monotonic() - before
+        time.sleep(3)
+        return {"start": seconds * 1000, "resident": resident_mib(broker.process.pid)}
 
 
 def answers_for(broker: Broker, topics: dict[str, int]) -> None:
@@ -289,7 +286,7 @@ def connections(start: Start, folder: Path, sizes: Sizes) -> Figures:
             return {"connections": resident_mib(broker.process.pid) - before}
 
 
-def python(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def python(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure our Python client and confluent-kafka in turn, with this broker and with one in their own process."""
 
     def measure(place: str, bootstrap: str) -> Figures:
@@ -300,53 +297,45 @@ def python(start: Start, folder: Path, sizes: Sizes) -> Figures:
         }
 
     with running(start, folder) as broker:
-        figures = medians(sizes, lambda: measure("served", broker.bootstrap))
-    return figures | medians(sizes, lambda: measure("inside", "-")) if broker.name == "strandline" else figures
+        for _ in range(sizes.runs):
+            yield measure("served", broker.bootstrap)
+            if broker.name == "strandline":
+                yield measure("inside", "-")
 
 
-def tables(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def tables(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure topics as tables, over TCP with this broker, and with a cluster in the client's process."""
-    count = sizes.small
-    figures: Figures = {}
+    count = sizes.produced
 
-    def note(found: Figures, name: str, client: str, size: int = 0) -> None:
-        for what, figure in found.items():
-            figures[f"{name} {what}{f' {size}' if size else ''} {client}"] = figure
+    def measure(pattern: str, *arguments: object) -> list[Figures]:
+        return [named(pattern, figures) for figures in measured_runs(TABLES, sizes.runs, *arguments)]
 
     with running(start, folder) as broker:
         for size in (100, RECORD):
-            measured(TABLES, "load", broker.bootstrap, f"table-{size}", count, size)
+            topic = (broker.bootstrap, f"table-{size}")
+            measured_runs(TABLES, 1, "load", *topic, count, size)
             for client in ("confluent", "kafkarrow", "strandline"):
-                note(
-                    measured(TABLES, "read", client, broker.bootstrap, f"table-{size}", count, size),
-                    "tcp",
-                    client,
-                    size,
-                )
+                yield from measure(f"tcp read {size} {client}", "read", client, *topic, count, size)
     if broker.name == "strandline":
-        for size in (100, RECORD):
-            inside = measured(TABLES, "inside", count, size)
-            figures[f"inside arrow {size} confluent"] = inside.pop("confluent")
-            note(inside, "inside", "strandline", size)
+        for _ in range(sizes.runs):
+            for size in (100, RECORD):
+                yield from measure("inside {}", "inside", count, size)
+            yield from measure("table {} strandline", "fixture", sizes.tests)
         for client in ("confluent", "strandline"):
-            note(measured(TABLES, "send", client, count, 100), "table", client)
-        for found in (
-            measured(TABLES, "json", sizes.small),
-            measured(TABLES, "count", sizes.counted),
-            measured(TABLES, "fixture", sizes.tests),
-        ):
-            note(found, "table", "strandline")
-    return figures
+            yield from measure(f"table {{}} {client}", "send", client, count, 100)
+        for command, number in (("json", count), ("count", sizes.counted)):
+            yield from measure("table {} strandline", command, number)
 
 
-def schemas(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def schemas(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure values with schemas, with a cluster and its registry in the client's process."""
     with running(start, folder) as broker:
         pass
-    return measured(SCHEMAS, sizes.small) if broker.name == "strandline" else {}
+    if broker.name == "strandline":
+        yield from measured_runs(SCHEMAS, sizes.small, sizes.runs)
 
 
-def awaited(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def awaited(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure sends that are awaited together, with our asyncio client and with aiokafka in turn."""
 
     def measure(place: str, bootstrap: str, *loops: str) -> Figures:
@@ -357,10 +346,10 @@ def awaited(start: Start, folder: Path, sizes: Sizes) -> Figures:
         }
 
     with running(start, folder) as broker:
-        figures = medians(sizes, lambda: measure("served", broker.bootstrap, "asyncio"))
-    if broker.name == "strandline":
-        figures |= medians(sizes, lambda: measure("inside", "-", "asyncio", "uvloop"))
-    return figures
+        for _ in range(sizes.runs):
+            yield measure("served", broker.bootstrap, "asyncio")
+            if broker.name == "strandline":
+                yield measure("inside", "-", "asyncio", "uvloop")
 
 
 def groups(start: Start, folder: Path, sizes: Sizes) -> Figures:
@@ -371,21 +360,20 @@ def groups(start: Start, folder: Path, sizes: Sizes) -> Figures:
         wake_groups(broker.bootstrap)
         settled = measured(GROUPS, "stable", broker.bootstrap, "crowd", sizes.members)
         before = resident_mib(broker.process.pid)
-        arguments = [sys.executable, str(GROUPS), "idle", broker.bootstrap, "idle", str(sizes.groups), "20"]
+        arguments = [sys.executable, str(GROUPS), "idle", broker.bootstrap, "idle", str(sizes.groups), "8"]
         with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as members:
             assert members.stdout is not None
             assert members.stdout.readline() == "ready\n"
-            time.sleep(5)
+            time.sleep(3)
             cpu = cpu_seconds(broker.process.pid)
-            time.sleep(10)
+            time.sleep(4)
             cpu = cpu_seconds(broker.process.pid) - cpu
             memory = resident_mib(broker.process.pid) - before
-    return {"joined": settled["joined"], "left": settled["left"], "idle memory": memory, "idle cpu": cpu * 10}
+    return {"joined": settled["joined"], "idle memory": memory, "idle cpu": cpu / 4 * 100}
 
 
-def queues(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def queues(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure a share group with one member and with 50, and workers that process the messages of one partition."""
-    figures: Figures = {}
     # The default, which decides when a new group gets its first record.
     broker = start(folder, {"group.share.heartbeat.interval.ms": "5000"})
     try:
@@ -393,24 +381,21 @@ def queues(start: Start, folder: Path, sizes: Sizes) -> Figures:
         load("produce", broker, "shared", sizes.shared, RECORD, 16 << 10)
         # The first group creates the coordinator's topics.
         measured(SHARES, broker.bootstrap, "shared", 1, sizes.shared // 10)
-        for members in (1, 50):
-            count = sizes.shared * 9 // 10
-            found = medians(sizes, partial(costed, broker, SHARES, broker.bootstrap, "shared", members, count))
-            figures[f"shared {members} rate"] = found["rate"] / 1000
-            figures[f"shared {members} cpu"] = found["cpu"] / count * 1e6
-            figures["shared first"] = found["first"]
-        rates = medians(sizes, lambda: measured(WORKERS, broker.bootstrap, sizes.handled))
-        figures |= {"workers loop": rates["loop"], "workers process": rates["process"]}
+        count = sizes.shared * 9 // 10
+        for _ in range(sizes.runs):
+            for members in (1, 50):
+                found = costed(broker, SHARES, broker.bootstrap, "shared", members, count)
+                yield named(f"shared {members} {{}}", {"rate": found["rate"] / 1000, "cpu": found["cpu"] / count * 1e6})
+            yield {"shared first": found["first"]}
+            yield named("workers {}", measured(WORKERS, broker.bootstrap, sizes.handled))
     finally:
         broker.kill()
-    return figures
 
 
-def security(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def security(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure TLS, and requests while there are many ACLs."""
     tls = Tls(folder / "keys")
     settings = {**tls.settings, **AUTHORIZER}
-    figures: Figures = {}
     broker = start(folder / "broker", settings, more_listeners=[tls.listener])
     try:
         secure = replace(broker, bootstrap=tls.bootstrap)
@@ -419,9 +404,9 @@ def security(start: Start, folder: Path, sizes: Sizes) -> Figures:
             work = partial(loaded, command, secure, "secret", sizes.produced, *numbers, config=tls.client)
             # The first run is a warm-up.
             work()
-            run = medians(sizes, work)
-            figures[f"tls {command} cpu"] = run["cpu_per_gb"]
-            figures[f"tls {command} rate"] = run["mb_per_second"]
+            for _ in range(sizes.runs):
+                found = work()
+                yield {f"tls {command} cpu": found["cpu_per_gb"], f"tls {command} rate": found["mb_per_second"]}
 
         def handshakes() -> Figures:
             with cpu_of(broker) as spent:
@@ -429,37 +414,36 @@ def security(start: Start, folder: Path, sizes: Sizes) -> Figures:
             return {"handshakes cpu": spent[0] / sizes.handshakes * 1e3, "handshakes rate": sizes.handshakes / spent[1]}
 
         handshakes()
-        figures |= medians(sizes, handshakes)
-        return figures | acls(broker, sizes.acls, sizes.handshakes * 50)
+        for _ in range(sizes.runs):
+            yield handshakes()
+        yield from acls(broker, sizes.acls, sizes.handshakes * 50, sizes.runs)
     finally:
         broker.kill()
 
 
-def transactions(start: Start, folder: Path, sizes: Sizes) -> Figures:
+def transactions(start: Start, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Measure small and large transactions of one producer."""
-    figures: Figures = {}
     with running(start, folder) as broker:
         create(broker.bootstrap, "transactions", 3)
         # The first transaction creates the coordinator's topic.
         load("transact", broker, "transactions", 20, 100)
         for records, count in ((100, sizes.transactions), (10_000, sizes.transactions // 20)):
             arguments = ("transact", broker.bootstrap, "transactions", count, records)
-            found = medians(sizes, partial(costed, broker, LOAD, *arguments))
-            figures[f"transactions {records} rate"] = found["per_second"]
-            figures[f"transactions {records} cpu"] = found["cpu"] / count * 1000
-    return figures
+            for _ in range(sizes.runs):
+                found = costed(broker, LOAD, *arguments)
+                yield named(
+                    f"transactions {records} {{}}", {"rate": found["per_second"], "cpu": found["cpu"] / count * 1000}
+                )
 
 
-MEASURES: dict[str, Callable[[Start, Path, Sizes], Figures]] = {
-    "starting": starting,
+MEASURES: dict[str, Callable[[Start, Path, Sizes], Iterator[Figures]]] = {
     "throughput": throughput,
-    "connections": connections,
-    "groups": groups,
+    "groups": repeated(groups),
     "queues": queues,
     "transactions": transactions,
     "security": security,
-    "partitions": partitions,
-    "recovery": recovery,
+    "partitions": repeated(partitions),
+    "recovery": repeated(recovery),
     "python": python,
     "tables": tables,
     "schemas": schemas,

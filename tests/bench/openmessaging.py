@@ -3,21 +3,20 @@
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from cluster_load import KINDS, Three, create, running
-from measures import LOAD, Figures, Sizes, measured, medians
+from measures import LOAD, Sizes, measured
+from report import Figures
 
 from support.brokers import java_command
 
 PRODUCER = "org.apache.kafka.tools.ProducerPerformance"
 BATCHES = ("batch.size=131072", "linger.ms=1", "buffer.memory=134217728")
 SMALL, LARGE = 100, 1024
-# Records a second, and their size, at which latencies are compared.
-STEADY, STEADY_SIZE = 50_000, 1000
 # The load that goes on while a backlog is read, in MB/s.
 MEANWHILE = 20
 
@@ -66,17 +65,13 @@ def librdkafka(three: Three, topic: str, count: int, size: int) -> Figures:
     return {"per_second": found["mb_per_second"] * 1e6 / size}
 
 
-def openmessaging(kind: str, folder: Path, sizes: Sizes) -> Figures:
-    """Return rates in thousand records a second, the CPU of all brokers for each record, and latencies."""
-    figures: Figures = {}
+def openmessaging(kind: str, folder: Path, sizes: Sizes) -> Iterator[Figures]:
+    """Yield rates in thousand records a second, and the CPU of all brokers for each record."""
 
-    def run(count: int, produce: Callable[[], Figures]) -> Figures:
-        before = three.cpu()
-        return {"rate": produce()["per_second"] / 1000, "cpu": (three.cpu() - before) / count * 1e6}
-
-    def note(name: str, count: int, produce: Callable[[], Figures]) -> None:
-        found = medians(sizes, partial(run, count, produce))
-        figures.update({f"{name} {what}": figure for what, figure in found.items()})
+    def runs(name: str, count: int, produce: Callable[[], Figures]) -> Iterator[Figures]:
+        for _ in range(sizes.runs):
+            before = three.cpu()
+            yield {f"{name} rate": produce()["per_second"] / 1000, f"{name} cpu": (three.cpu() - before) / count * 1e6}
 
     with running(KINDS[kind], folder) as three:
         create(three, "warm")
@@ -85,27 +80,24 @@ def openmessaging(kind: str, folder: Path, sizes: Sizes) -> Figures:
             topic, count = f"load-{number}", sizes.produced * 1024 // (workload.size * 5)
             create(three, topic, workload.partitions, workload.replicas)
             of_java = partial(java, three, topic, 2 * count, workload.size, *workload.client, *BATCHES)
-            note(f"{workload.name}, java", 2 * count, of_java)
+            yield from runs(f"{workload.name}, java", 2 * count, of_java)
             if workload.partitions == 1:
-                note(f"{workload.name}, librdkafka", count, partial(librdkafka, three, topic, count, workload.size))
+                yield from runs(
+                    f"{workload.name}, librdkafka", count, partial(librdkafka, three, topic, count, workload.size)
+                )
         for number in range(100):
             create(three, f"hundred-{number}")
         count = sizes.produced // 5
-        note(
+        yield from runs(
             f"{HUNDRED}, librdkafka",
             count,
             partial(measured, LOAD, "spread", three.bootstrap, "hundred", 100, count, LARGE),
         )
-        create(three, "steady")
-        # Java's client alone would need both cores for this.
-        steady = measured(LOAD, "steady", three.bootstrap, "steady", sizes.steady, STEADY, STEADY_SIZE)
-        figures |= {f"steady {name}": steady[name] for name in ("p50", "p99", "p99.9", "max")}
-        figures["backlog"] = backlog(three, sizes)
-    return figures
+        yield from backlog(three, sizes)
 
 
-def backlog(three: Three, sizes: Sizes) -> float:
-    """Return how fast a backlog of records of 1 KiB is read while others are produced, in MB/s."""
+def backlog(three: Three, sizes: Sizes) -> Iterator[Figures]:
+    """Yield how fast a backlog of records of 1 KiB is read while others are produced, in MB/s."""
     create(three, "backlog")
     measured(LOAD, "produce", three.bootstrap, "backlog", sizes.backlog, LARGE, 1_000_000)
     command = [sys.executable, str(LOAD), "flood", three.bootstrap, "backlog", str(LARGE), "131072", str(MEANWHILE)]
@@ -114,8 +106,6 @@ def backlog(three: Three, sizes: Sizes) -> float:
     ) as load:
         assert load.stderr is not None
         assert load.stderr.readline() == "begins\n"
-        rate = medians(sizes, lambda: measured(LOAD, "consume", three.bootstrap, "backlog", sizes.backlog))[
-            "mb_per_second"
-        ]
+        for _ in range(sizes.runs):
+            yield {"backlog": measured(LOAD, "consume", three.bootstrap, "backlog", sizes.backlog)["mb_per_second"]}
         load.communicate("\n")
-    return rate

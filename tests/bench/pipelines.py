@@ -1,6 +1,6 @@
 """What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
 
-pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu]
+pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--write]
 
 PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the runs with ten times the
 events, and the latency.
@@ -18,6 +18,8 @@ import sys
 import tempfile
 import time
 
+from report import RUNS, cell, collected, of_figures, publish, table, times
+
 JOBS = {
     "filter": "SELECT id, ts, user, amount * 2 AS doubled FROM events WHERE kind = 'view'",
     "window": "SELECT window_start, user, sum(amount) AS total, count(*) AS n FROM events GROUP BY ALL",
@@ -33,7 +35,7 @@ def ours(bootstrap: str, job: str, topic: str, _count: int) -> None:
 
     inputs = {"events": sl.rows(topic, time="ts")} | ({"users": sl.table("users", key="user")} if job == "join" else {})
     windows = {"window": "1m", "lateness": "5s"} if job == "window" else {}
-    name = f"ours-{job}-{topic}"
+    name = f"ours-{job}-{os.getpid()}"
     status = sl.connect(bootstrap).pipeline(name, JOBS[job], inputs=inputs, output=name, **windows).run(until="latest")
     assert status.rejected == 0, status
 
@@ -43,7 +45,7 @@ def quix(bootstrap: str, job: str, topic: str, count: int) -> None:
     from quixstreams import Application
     from quixstreams.dataframe.windows import Count, Sum
 
-    name, seen = f"quix-{job}-{topic}", [0]
+    name, seen = f"quix-{job}-{os.getpid()}", [0]
     with tempfile.TemporaryDirectory() as state:
         options = {"auto_offset_reset": "earliest", "processing_guarantee": "exactly-once", "loglevel": "ERROR"}
         app = Application(bootstrap, consumer_group=name, state_dir=state, **options)
@@ -99,27 +101,27 @@ def fill(bootstrap: str, _job: str, topic: str, count: int) -> None:
             producer.send_table(topic, events, key="user", keep_key=True)
 
 
-def latencies(bootstrap: str) -> list[float]:
-    """Return the milliseconds from sending a row until a reader of the output has it, for 100 rows."""
+def latencies() -> dict[str, float]:
+    """Return the milliseconds from sending a row until a reader of the output has it, for 40 rows."""
     import strandline as sl
 
     found = []
-    with sl.connect(bootstrap) as client, client.producer(linger_ms=0) as producer:
+    with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
         output = client.create_topic("quick-out").stream("earliest", max_wait=0)
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
             next(output)
-            for number in range(100):
+            for number in range(40):
                 # The rows arrive at all points of a step.
                 time.sleep(number % 20 / 200)
                 began = time.perf_counter()
                 producer.send("quick", {"n": number})
                 next(output)
                 found.append(1e3 * (time.perf_counter() - began))
-    return found
+    return {"until a row is in the output, ms": statistics.median(found), "the slowest of 40, ms": max(found)}
 
 
-def main(count: int, peer: str | None, only_cpu: bool) -> None:
+def main(count: int, peer: str | None, only_cpu: bool, write: bool) -> None:
     """Print the table."""
     import strandline as sl
 
@@ -139,19 +141,15 @@ def main(count: int, peer: str | None, only_cpu: bool) -> None:
             cpu, memory = run(python, kind, job, events)
             return (cpu - run(python, kind, job, FEW)[0]) * 1e6 / (events - FEW), memory
 
-        print("| job | CPU s a million events | Quix Streams | times better | memory, MB | with ten times the events |")
-        print("|---|---|---|---|---|---|")
+        rows = []
         for job in JOBS:
-            cpu, memory = per_million(sys.executable, "ours", job, count)
-            theirs = per_million(peer, "quix", job, count)[0] if peer else float("nan")
-            larger = float("nan") if only_cpu else run(sys.executable, "ours", job, 10 * count)[1]
-            print(
-                f"| {job} | {cpu:.2f} | {theirs:.1f} | {theirs / cpu:.0f} | {memory:.0f} | {larger:.0f} |", flush=True
-            )
-        if only_cpu:
-            return
-        took = latencies(bootstrap)
-        print(f"A row reaches the output after {statistics.median(took):.0f} ms, the slowest after {max(took):.0f} ms.")
+            cpu, memory = zip(*(per_million(sys.executable, "ours", job, count) for _ in range(RUNS)), strict=True)
+            theirs = [per_million(peer, "quix", job, count)[0] for _ in range(RUNS) if peer]
+            larger = [run(sys.executable, "ours", job, 10 * count)[1] for _ in range(RUNS) if not only_cpu]
+            rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory), cell(larger)])
+    heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better", "memory, MB"]
+    delays = of_figures("without a window", collected(latencies() for _ in range(RUNS) if not only_cpu))
+    publish("pipelines", table([*heads, "with ten times the events"], rows), delays, write=write)
 
 
 if __name__ == "__main__":
@@ -159,9 +157,10 @@ if __name__ == "__main__":
     parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--quix")
     parser.add_argument("--only-cpu", action="store_true")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.job:
         {"ours": ours, "quix": quix, "fill": fill}[given.job[0]](*given.job[1:4], int(given.job[4]))
     else:
-        main(given.events, given.quix, given.only_cpu)
+        main(given.events, given.quix, given.only_cpu, given.write)

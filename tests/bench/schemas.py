@@ -1,6 +1,6 @@
-"""How fast topics with schemas become tables, beside confluent-kafka's deserializers. Prints one line of JSON.
+"""How fast topics with schemas become tables, beside confluent-kafka's deserializers. Prints lines of JSON.
 
-schemas.py [COUNT]      records with ten fields, by default a million, in one partition of a cluster in this process
+schemas.py [COUNT] [RUNS]    records with ten fields, by default a million, in one partition of a local cluster
 
 | figure | what it is |
 |---|---|
@@ -14,12 +14,11 @@ Each has the client after it: `strandline`, or `confluent` for the usual loop: c
 """
 
 import json
-import statistics
 import sys
 import tempfile
 import time
 import timeit
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 from urllib.request import Request, urlopen
@@ -32,10 +31,10 @@ from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSe
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from report import RUNS, Figures
 
 import strandline as sl
 
-REPEATS = 3
 KINDS = {
     "id": ("long", "integer", 3),
     "customer": ("long", "integer", 3),
@@ -52,8 +51,8 @@ CITIES = ["Houston", "Frankfurt am Main", "Paris", "Ho Chi Minh City"]
 
 
 def rate(count: int, run: Callable[[], object]) -> float:
-    """Return the million records a second of the median run."""
-    return count / statistics.median(timeit.repeat(run, "gc.enable()", number=1, repeat=REPEATS)) / 1e6
+    """Return the million records a second of a run."""
+    return count / timeit.timeit(run, "gc.enable()", number=1) / 1e6
 
 
 def rows(count: int) -> list[dict[str, Any]]:
@@ -122,7 +121,7 @@ def loop(bootstrap: str, topic: str, deserialize: Callable[..., Any], count: int
     return pl.DataFrame(values[:count])
 
 
-def many_schemas(count: int) -> dict[str, float]:
+def many_schemas(count: int, runs: int) -> Iterator[Figures]:
     """Measure a registry that has been used for years."""
     with tempfile.TemporaryDirectory() as folder:
         with sl.Cluster(data_dir=folder, schema_registry=True) as cluster:
@@ -131,22 +130,22 @@ def many_schemas(count: int) -> dict[str, float]:
                 request = Request(f"{cluster.schema_registry_url}/subjects/s{n}/versions", method="POST")
                 request.add_header("content-type", "application/json")
                 urlopen(request, json.dumps({"schema": json.dumps(schema)}).encode()).close()
-        start = time.perf_counter()
-        with sl.Cluster(data_dir=folder, schema_registry=True) as cluster:
-            url = f"{cluster.schema_registry_url}/schemas/ids/{count}"
-            urlopen(url).close()
-            started = time.perf_counter() - start
-            lookups = []
-            for _ in range(200):
-                start = time.perf_counter()
+        for _ in range(runs):
+            start = time.perf_counter()
+            with sl.Cluster(data_dir=folder, schema_registry=True) as cluster:
+                url = f"{cluster.schema_registry_url}/schemas/ids/{count}"
                 urlopen(url).close()
-                lookups.append(time.perf_counter() - start)
-    return {"start strandline": 1000 * started, "lookup strandline": 1000 * sorted(lookups)[100]}
+                started = time.perf_counter() - start
+                lookups = []
+                for _ in range(200):
+                    start = time.perf_counter()
+                    urlopen(url).close()
+                    lookups.append(time.perf_counter() - start)
+            yield {"start strandline": 1000 * started, "lookup strandline": 1000 * sorted(lookups)[100]}
 
 
-def main(count: int = 1_000_000) -> dict[str, float]:
+def main(count: int = 1_000_000, runs: int = RUNS) -> Iterator[Figures]:
     """Measure all of it."""
-    figures = {}
     with sl.Cluster(schema_registry=True) as cluster:
         registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
         some = rows(10_000)
@@ -160,19 +159,24 @@ def main(count: int = 1_000_000) -> dict[str, float]:
             scan = cluster.topic(kind).scan(value="schema", columns=list(KINDS))
             frame = scan.to_polars()
             assert frame.height == count
-            figures[f"{kind} strandline"] = rate(count, scan.to_polars)
             two = cluster.topic(kind).scan(value="schema", columns=["id", "city"])
-            figures[f"{kind} two strandline"] = rate(count, two.to_polars)
             # The loop is so slow that a part of the records is enough.
             part = count // 25
             read = partial(loop, cluster.bootstrap_servers, kind, readers[kind], part)
             assert read().select(*KINDS).rows() == frame[:part].rows()
-            figures[f"{kind} confluent"] = rate(part, read)
+            for _ in range(runs):
+                yield {
+                    f"{kind} strandline": rate(count, scan.to_polars),
+                    f"{kind} two strandline": rate(count, two.to_polars),
+                    f"{kind} confluent": rate(part, read),
+                }
         with cluster.producer() as producer:
             sent = partial(producer.send_table, "sent", frame, value_format="avro")
-            figures["sent strandline"] = rate(count, sent)
-    return figures | many_schemas(10_000)
+            for _ in range(runs):
+                yield {"sent strandline": rate(count, sent)}
+    yield from many_schemas(10_000, runs)
 
 
 if __name__ == "__main__":
-    print(json.dumps(main(*map(int, sys.argv[1:]))))
+    for figures in main(*map(int, sys.argv[1:])):
+        print(json.dumps(figures))

@@ -114,10 +114,11 @@ def microseconds_per_request(broker: Broker, topic: str, count: int) -> float:
     return spent[0] / count * 1e6
 
 
-def acls(broker: Broker, count: int, requests: int) -> dict[str, float]:
+def acls(broker: Broker, count: int, requests: int, runs: int) -> Iterator[dict[str, float]]:
     """Measure a request with two ACLs, and with many."""
     create(broker.bootstrap, "guarded")
     allow(broker, "guarded")
-    few = microseconds_per_request(broker, "guarded", requests)
-    fill(broker, count)
-    return {"acls few": few, "acls many": microseconds_per_request(broker, "guarded", requests)}
+    for name, more in (("acls few", 0), ("acls many", count)):
+        fill(broker, more)
+        for _ in range(runs):
+            yield {name: microseconds_per_request(broker, "guarded", requests)}

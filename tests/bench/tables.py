@@ -1,47 +1,44 @@
-"""What topics as tables reach, each figure in a process of its own. Prints one line of JSON.
+"""What topics as tables reach, each figure in a process of its own. Prints a line of JSON for each run.
 
-tables.py load BOOTSTRAP TOPIC COUNT SIZE        fills a topic for `read`
-tables.py read CLIENT BOOTSTRAP TOPIC COUNT SIZE megabytes of values a second, from a topic to a table of pyarrow
-tables.py inside COUNT SIZE                      the same and more, from a cluster in this process
-tables.py send CLIENT COUNT SIZE                 million rows a second from a table to a cluster in this process
-tables.py produce BOOTSTRAP TOPIC COUNT SIZE     megabytes of values a second, from a table to all replicas of a topic
-tables.py json COUNT                             million rows of JSON to typed columns, a second of one core
-tables.py count COUNT                            milliseconds to count the records of a topic
-tables.py fixture COUNT                          milliseconds that a test waits for its topic and a record through it
+    tables.py RUNS COMMAND
+
+load BOOTSTRAP TOPIC COUNT SIZE        fills a topic for `read`
+read CLIENT BOOTSTRAP TOPIC COUNT SIZE megabytes of values a second, from a topic to a table of pyarrow
+inside COUNT SIZE                      the same and more, from a cluster in this process
+send CLIENT COUNT SIZE                 million rows a second from a table to a cluster in this process
+produce BOOTSTRAP TOPIC COUNT SIZE     megabytes of values a second, from a table to all replicas of a topic
+json COUNT                             million rows of JSON to typed columns, a second of one core
+count COUNT                            milliseconds to count the records of a topic
+fixture COUNT                          milliseconds that a test waits for its topic and a record through it
 
 CLIENT is `strandline`; `confluent`, the loop over confluent-kafka that its users write; or `kafkarrow`. A topic has one
-partition; times are medians of three runs in one process.
+partition. `inside`, `produce` and `fixture` need a new process for each run, so they measure only once.
 """
 
+import itertools
 import json
 import random
 import resource
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 from python_client import FETCH_AHEAD, PRODUCER, confluents
+from report import Figures
 
 import strandline as sl
 
-REPEATS = 3
-
 
 def rate_of(run: Callable[[], int]) -> float:
-    """Return the rows per second of the median run. Each run returns its number of rows."""
-    rates = []
-    for _ in range(REPEATS):
-        start = time.perf_counter()
-        rows = run()
-        rates.append(rows / (time.perf_counter() - start))
-    return statistics.median(rates)
+    """Return the rows per second of a run, which returns its number of rows."""
+    start = time.perf_counter()
+    return run() / (time.perf_counter() - start)
 
 
 def payload(count: int, size: int) -> pa.Table:
@@ -104,14 +101,15 @@ def read_kafkarrow(bootstrap: str, topic: str, count: int) -> int:
     return int(pa.Table.from_batches(batches).num_rows)
 
 
-def read(client: str, bootstrap: str, topic: str, count: int, size: int) -> dict[str, float]:
-    """Return the megabytes of values per second."""
+def read(client: str, bootstrap: str, topic: str, count: int, size: int) -> Iterator[Figures]:
+    """Yield the megabytes of values per second."""
     runs = {
         "strandline": lambda: read_ours(bootstrap, topic),
         "confluent": lambda: read_confluent(bootstrap, topic, count),
         "kafkarrow": lambda: read_kafkarrow(bootstrap, topic, count),
     }
-    return {"read": rate_of(runs[client]) * size / 1e6}
+    while True:
+        yield {"read": rate_of(runs[client]) * size / 1e6}
 
 
 def own_memory() -> float:
@@ -120,8 +118,8 @@ def own_memory() -> float:
     return int(status["RssAnon"].split()[0]) / 1024
 
 
-def inside(count: int, size: int) -> dict[str, float]:
-    """Measure reads from a cluster in this process: into each kind of table, and the memory of a whole stream."""
+def inside(count: int, size: int) -> Iterator[Figures]:
+    """Measure one run of reads from a cluster in this process: into each kind of table, and as a stream."""
     with sl.Cluster() as cluster:
         load(cluster, "inside", payload(count, size))
         scan = cluster.topic("inside").scan()
@@ -129,45 +127,47 @@ def inside(count: int, size: int) -> dict[str, float]:
         def stream() -> int:
             return sum(batch.num_rows for batch in pa.RecordBatchReader.from_stream(scan))
 
-        # This is measured first, while the process is small. The second measurement then has the memory of a batch
-        # already.
+        # This is measured first, while the process is small.
         highest = before = own_memory()
         for batch in pa.RecordBatchReader.from_stream(scan):
             highest = max(highest, own_memory())
             del batch
-        confluent = rate_of(lambda: read_confluent(cluster.bootstrap_servers, "inside", count))
-        rates = {
-            "confluent": confluent,
-            "arrow": rate_of(lambda: pa.table(scan).num_rows),
-            "pyarrow": rate_of(lambda: scan.to_pyarrow().num_rows),
-            "stream": rate_of(stream),
-            "polars": rate_of(lambda: scan.to_polars().height),
-            "pandas": rate_of(lambda: len(scan.to_pandas())),
+        reads = {
+            "arrow": lambda: pa.table(scan).num_rows,
+            "pyarrow": lambda: scan.to_pyarrow().num_rows,
+            "stream": stream,
+            "polars": lambda: scan.to_polars().height,
+            "pandas": lambda: len(scan.to_pandas()),
         }
-    return {**{what: rate * size / 1e6 for what, rate in rates.items()}, "memory": highest - before}
+        figures = {f"memory {size} strandline": highest - before}
+        for name, work in reads.items():
+            # The first call imports the library.
+            work()
+            figures[f"{name} {size} strandline"] = rate_of(work) * size / 1e6
+        loop = rate_of(lambda: read_confluent(cluster.bootstrap_servers, "inside", count))
+    yield figures | {f"arrow {size} confluent": loop * size / 1e6}
 
 
-def send(client: str, count: int, size: int) -> dict[str, float]:
+def send(client: str, count: int, size: int) -> Iterator[Figures]:
     """Measure from the table to the acknowledgement of its last record."""
     with sl.Cluster() as cluster:
         if client == "confluent":
             values = [bytes([n]) * size for n in range(256)]
-            rates = []
-            for _ in range(REPEATS):
+            while True:
                 topic = cluster.create_topic(f"sent-{uuid.uuid4().hex}", partitions=1)
                 seconds, _ = confluents(cluster.bootstrap_servers, topic.name, values, count)
-                rates.append(count / seconds)
-            return {"send": statistics.median(rates) / 1e6}
+                yield {"send": count / seconds / 1e6}
         table = payload(count, size)
 
         def run(config: dict[str, Any]) -> int:
             load(cluster, f"sent-{uuid.uuid4().hex}", table, config)
             return count
 
-        return {"send": rate_of(lambda: run(PRODUCER)) / 1e6, "send defaults": rate_of(lambda: run({})) / 1e6}
+        while True:
+            yield {"send": rate_of(lambda: run(PRODUCER)) / 1e6, "send defaults": rate_of(lambda: run({})) / 1e6}
 
 
-def produce(bootstrap: str, topic: str, count: int, size: int) -> dict[str, float]:
+def produce(bootstrap: str, topic: str, count: int, size: int) -> Iterator[Figures]:
     """Measure until all replicas have acknowledged the last record of a table, and the CPU time of this process."""
     table = payload(count, size)
     with sl.connect(bootstrap) as client, client.producer(PRODUCER, batch_size=1_000_000) as producer:
@@ -177,10 +177,10 @@ def produce(bootstrap: str, topic: str, count: int, size: int) -> dict[str, floa
         seconds = time.perf_counter() - start
         cores = (time.process_time() - used) / seconds
     assert sent.rows == count, sent
-    return {"mb_per_second": count * size / 1e6 / seconds, "client_cores": cores}
+    yield {"mb_per_second": count * size / 1e6 / seconds, "client_cores": cores}
 
 
-def typed_json(count: int) -> dict[str, float]:
+def typed_json(count: int) -> Iterator[Figures]:
     """Measure rows with a flight each, about 235 bytes of JSON, with a given schema."""
     fields = {
         "year": pa.int64(), "month": pa.int64(), "day": pa.int64(), "dep_time": pa.int64(), "dep_delay": pa.float64(),
@@ -198,16 +198,14 @@ def typed_json(count: int) -> dict[str, float]:
     with sl.Cluster() as cluster:
         load(cluster, "json", table)
         scan = cluster.topic("json").scan(value="json", schema=pa.schema(fields.items()))
-        rates = []
-        for _ in range(REPEATS):
+        while True:
             before = resource.getrusage(resource.RUSAGE_SELF)
             rows = scan.to_pyarrow().num_rows
             after = resource.getrusage(resource.RUSAGE_SELF)
-            rates.append(rows / (after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime))
-    return {"json": statistics.median(rates) / 1e6}
+            yield {"json": rows / (after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime) / 1e6}
 
 
-def count(records: int) -> dict[str, float]:
+def count(records: int) -> Iterator[Figures]:
     """Count the records of a topic from the headers of their batches."""
     with sl.Cluster() as cluster:
         part = payload(1_000_000, 20)
@@ -217,8 +215,8 @@ def count(records: int) -> dict[str, float]:
             else:
                 with cluster.producer(PRODUCER) as producer:
                     producer.send_table("many", part, value="value")
-        rate = rate_of(lambda: cluster.topic("many").scan().count())
-    return {"count": records / rate * 1000}
+        while True:
+            yield {"count": records / rate_of(cluster.topic("many").scan().count) * 1000}
 
 
 FIXTURE_TESTS = """
@@ -242,7 +240,7 @@ def test_tell():
 """
 
 
-def fixture(tests: int) -> dict[str, float]:
+def fixture(tests: int) -> Iterator[Figures]:
     """Measure the pytest plugin: the first test, which also starts the cluster, and the median of the others."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "test_fixture.py").write_text(FIXTURE_TESTS.format(tests=tests))
@@ -252,17 +250,17 @@ def fixture(tests: int) -> dict[str, float]:
     if ran.returncode or not waits:
         raise SystemExit(ran.stdout + ran.stderr)
     first, *rest = (1000 * float(seconds) for seconds in waits[0].partition("waited ")[2].split())
-    return {"first": first, "next": sorted(rest)[len(rest) // 2]}
+    yield {"first": first, "next": sorted(rest)[len(rest) // 2]}
 
 
-def main(command: str, *arguments: str) -> dict[str, float]:
+def main(command: str, *arguments: str) -> Iterator[Figures]:
     """Run one measurement."""
     if command == "load":
         bootstrap, topic, records, size = arguments
         with sl.connect(bootstrap) as client:
             load(client, topic, payload(int(records), int(size)))
-        return {}
-    calls: dict[str, Callable[..., dict[str, float]]] = {
+        return iter([])
+    calls: dict[str, Callable[..., Iterator[Figures]]] = {
         "read": read,
         "inside": inside,
         "send": send,
@@ -275,4 +273,5 @@ def main(command: str, *arguments: str) -> dict[str, float]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(main(*sys.argv[1:])))
+    for found in itertools.islice(main(*sys.argv[2:]), int(sys.argv[1])):
+        print(json.dumps(found))

@@ -1,17 +1,15 @@
 """Measures topics with remote records in an object store: how fast they are read, and what copies cost.
 
-    python tests/bench/tiered.py [--store folder|s3] [--gb 1] [--rounds 3] [--only reading]
+    python tests/bench/tiered.py [--store folder|s3] [--gb 0.5] [--rounds 5] [--only reading] [--write]
 
 The store is a folder, or SeaweedFS on this machine (`make engines` installs it).
 
-Prints figures for docs/benchmarks.md. The broker is the one in `STRANDLINE_BIN`,
-or that of the wheel, in a process of its own.
+The broker is the one in `STRANDLINE_BIN`, or that of the wheel, in a process of its own.
 """
 
 import argparse
 import json
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -24,7 +22,8 @@ from pathlib import Path
 import strandline as sl
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from process import busy_seconds, cpu_seconds
+from process import cpu_seconds
+from report import RUNS, Figures, cell, collected, publish, table
 
 from support.brokers import Broker, java_command, start_strandline
 from support.seaweed import seaweed
@@ -36,9 +35,9 @@ SEGMENT = 64 << 20
 #: How many bytes a consumer requests at once.
 FETCH = 8 << 20
 #: The MB a second of the load that copies may slow down, and how long it lasts in seconds.
-RATE, SECONDS = 100, 10
+RATE, SECONDS = 100, 5
 #: How many bytes a load at full speed sends.
-FLOOD = 2 << 30
+FLOOD = 1 << 30
 #: How many seconds the last copies may take.
 PATIENCE = 120
 
@@ -69,12 +68,6 @@ def c_consumer(bootstrap: str, topic: str, count: int) -> float:
     began = time.monotonic()
     subprocess.run([*command, "-f", "", *(f"-X{config}" for config in configs)], check=True, timeout=600)
     return count * SIZE / 1e6 / (time.monotonic() - began)
-
-
-def children_cpu_seconds() -> float:
-    """Return the processor time of the child processes that have ended."""
-    times = os.times()
-    return times.children_user + times.children_system
 
 
 def wait_until_copied(broker: Broker, topic: str) -> None:
@@ -135,23 +128,17 @@ def running(kind: str) -> Iterator[tuple[Broker, dict[str, str]]]:
             broker.stop()
 
 
-def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
-    """Measure reads of a topic that is in the store."""
+def reading(kind: str, size: int) -> Iterator[tuple[str, Figures]]:
+    """Yield the figures of each way to read a topic that is in the store, with a new broker."""
     count = size // SIZE
     with running(kind) as (broker, store), sl.connect(broker.bootstrap, store=store) as connected:
         pid = broker.process.pid
 
-        def consumed(
-            consumer: Callable[[str, str, int], float], topic: str, what: str, runs: int = 3
-        ) -> Iterator[tuple[str, float]]:
-            before = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
+        def consumed(consumer: Callable[[str, str, int], float], topic: str) -> Figures:
+            before = cpu_seconds(pid)
             with memory(pid) as seen:
-                speed = statistics.median(consumer(broker.bootstrap, topic, count) for _ in range(runs))
-            after = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
-            yield f"{what}, MB/s", speed
-            for who, first, last in zip(("the broker", "the client", "all programs"), before, after, strict=True):
-                yield f"the same, cpu of {who}, s/GB", (last - first) / (runs * size / 1e9)
-            yield "the same, memory of the broker, MB", max(seen) - seen[0]
+                rate = consumer(broker.bootstrap, topic, count)
+            return {"rate": rate, "cpu": (cpu_seconds(pid) - before) / (size / 1e9), "memory": max(seen) - seen[0]}
 
         old = {"remote_storage_enable": True, "local_retention_bytes": 1, "retention_ms": -1}
         connected.admin().create_topic("new", segment_bytes=SEGMENT)
@@ -161,25 +148,28 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
         wait_until_copied(broker, "old")
         os.sync()
         # Copies in a folder are not in the page cache until they are read.
-        yield from consumed(c_consumer, "old", "C consumer of remote records, the first time", runs=1)
-        for name, consumer in (("C consumer", c_consumer), ("Java's consumer", java_consumer)):
-            yield from consumed(consumer, "old", f"{name} of remote records")
-            yield from consumed(consumer, "new", f"{name} of records on the broker")
+        yield "kcat, remote records, the first time", consumed(c_consumer, "old")
+        for name, consumer in (("kcat", c_consumer), ("Java's consumer", java_consumer)):
+            yield f"{name}, remote records", consumed(consumer, "old")
+            yield f"{name}, records on the broker", consumed(consumer, "new")
 
-        def scanned(topic: sl.Topic | sl.DataDirTopic) -> float:
-            began, rows = time.monotonic(), 0
-            for batch in topic.scan().to_batches():
-                rows += batch.num_rows
-            return rows * SIZE / 1e6 / (time.monotonic() - began)
+        def scanned(topic: sl.Topic | sl.DataDirTopic) -> Figures:
+            with memory("self") as seen:
+                began = time.monotonic()
+                rows = sum(batch.num_rows for batch in topic.scan().to_batches())
+                return {"rate": rows * SIZE / 1e6 / (time.monotonic() - began), "memory": max(seen) - seen[0]}
 
-        with memory("self") as seen:
-            yield "`topic.scan()` to Arrow, MB/s", statistics.median(scanned(connected.topic("old")) for _ in range(3))
-        yield "the same, memory, MB", max(seen) - seen[0]
+        yield "`topic.scan()` to Arrow", scanned(connected.topic("old"))
         url, options = store["url"], {key: value for key, value in store.items() if key != "url"}
-        yield (
-            "`open_log` to Arrow, MB/s",
-            statistics.median(scanned(sl.open_log(url, **options).topic("old")) for _ in range(3)),
-        )
+        yield "`open_log` to Arrow", scanned(sl.open_log(url, **options).topic("old"))
+
+
+def reading_table(kind: str, size: int, rounds: int) -> str:
+    """Return the table of reads. The memory is the broker's for a consumer, and the client's for a scan."""
+    runs = [dict(reading(kind, size)) for _ in range(rounds)]
+    found = {label: collected(run[label] for run in runs) for label in runs[0]}
+    rows = ([label, *(cell(figures[name]) for name in ("rate", "cpu", "memory"))] for label, figures in found.items())
+    return table([f"`--store {kind}`", "MB/s", "broker CPU, s/GB", "more memory, MB"], rows)
 
 
 def copied_share(store: dict[str, str], topic: str, data_dir: Path) -> float:
@@ -189,8 +179,8 @@ def copied_share(store: dict[str, str], topic: str, data_dir: Path) -> float:
     return 100 * sl.open_log(store["url"], **options).topic(topic).ranges[0][1] / open_segment
 
 
-def copying(kind: str, rounds: int) -> Iterator[tuple[str, float]]:
-    """Measure a load while its segments are copied, and while they are not."""
+def copying(kind: str, rounds: int) -> str:
+    """Return the table of a load while its segments are copied, and while they are not."""
     found: dict[bool, list[dict[str, float]]] = {False: [], True: []}
     loads: dict[str, tuple[int, ...]] = {
         "steady": (SECONDS, RATE * 1000, 1000),
@@ -209,39 +199,39 @@ def copying(kind: str, rounds: int) -> Iterator[tuple[str, float]]:
                 figures |= client(load, broker.bootstrap, name, *parameters)
                 used = cpu_seconds(broker.process.pid) - before
                 figures[f"cores_{load}"] = used / (time.monotonic() - begun)
-                figures[f"copied_{load}"] = copied_share(store, name, broker.data_dir) if is_copied else 0
+                if is_copied:
+                    figures[f"copied_{load}"] = copied_share(store, name, broker.data_dir)
                 connected.admin().delete_topic(name)
             found[is_copied].append(figures)
-    for title, what in (
-        (f"p50 of a load of {RATE} MB/s, ms", "p50"),
-        (f"p99 of a load of {RATE} MB/s, ms", "p99"),
-        (f"cores of the broker at {RATE} MB/s", "cores_steady"),
-        ("a load at full speed, MB/s", "mb_per_second"),
-    ):
-        for is_copied, suffix in ((False, ""), (True, ", while it is copied")):
-            yield title + suffix, statistics.median(figures[what] for figures in found[is_copied])
-    for load, what in (("steady", f"of {RATE} MB/s"), ("produce", "at full speed")):
-        shares = (figures[f"copied_{load}"] for figures in found[True])
-        yield f"copied when a load {what} ends, %", statistics.median(shares)
+    labels = {
+        "cores_steady": f"a load of {RATE} MB/s: cores of the broker",
+        "p50": "the same, p50, ms",
+        "p99": "the same, p99, ms",
+        "copied_steady": "the same, uploaded when it ends, %",
+        "mb_per_second": "a load at full speed, MB/s",
+        "copied_produce": "the same, uploaded when it ends, %",
+    }
+    rows = ([label, *(cell(collected(runs)[name]) for runs in found.values())] for name, label in labels.items())
+    return table([f"`--store {kind}`", "without uploads", "with uploads"], rows)
 
 
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--store", choices=["folder", "s3"], default="folder")
-    parser.add_argument("--gb", type=float, default=1)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--gb", type=float, default=0.5)
+    parser.add_argument("--rounds", type=int, default=RUNS)
     parser.add_argument("--only", choices=["reading", "copying"], help="measure only this part")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     given = parser.parse_args()
-    print(f"| remote records in a store ({given.store}) | |\n|---|---|")
-    parts: dict[str, Callable[[], Iterator[tuple[str, float]]]] = {
-        "reading": lambda: reading(given.store, int(given.gb * 1e9)),
-        "copying": lambda: copying(given.store, given.rounds),
-    }
-    for name, part in parts.items():
-        if given.only in (None, name):
-            for what, figure in part():
-                print(f"| {what} | {figure:.3g} |", flush=True)
+    os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
+    if given.only != "copying":
+        publish(
+            f"reading-{given.store}", reading_table(given.store, int(given.gb * 1e9), given.rounds), write=given.write
+        )
+    if given.only != "reading":
+        # The page has the uploads to a folder only.
+        publish("copying", copying(given.store, given.rounds), write=given.write and given.store == "folder")
 
 
 if __name__ == "__main__":

@@ -9,7 +9,6 @@ import argparse
 import json
 import os
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -20,14 +19,16 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import cluster_load
+import costs
 import measures
 from cluster_failures import KILLED, longest_gap
-from measures import FULL, LOAD, PYTHON, SCHEMAS, Figures, measured
-from run import shown, strandline
+from measures import FULL, LOAD, PYTHON, SCHEMAS, measured, measured_runs
+from report import Figures, cell, collected
+from run import strandline
 
 from support.nodes import Ours
 
-SIZES = replace(FULL, produced=400_000, small_batches=100_000, seconds=1, shared=400_000, handled=3_200)
+SIZES = replace(FULL, runs=1, seconds=1, shared=400_000)
 
 
 def three(folder: Path) -> Figures:
@@ -44,10 +45,12 @@ def three(folder: Path) -> Figures:
 
 MEASURES = {
     "one": lambda folder: measures.throughput(strandline, folder, SIZES),
-    "three": three,
+    "produce": lambda folder: [costs.large(costs.Peer("strandline", folder, {}))],
+    "small": lambda folder: [costs.small(costs.Peer("strandline", folder, {}))],
+    "three": lambda folder: [three(folder)],
     "queues": lambda folder: measures.queues(strandline, folder, SIZES),
-    "python": lambda _: measured(PYTHON, "strandline", "-", 1_000_000),
-    "schemas": lambda _: measured(SCHEMAS, 100_000),
+    "python": lambda _: measured_runs(PYTHON, "strandline", "-", 1_000_000),
+    "schemas": lambda _: measured_runs(SCHEMAS, 100_000, 1),
 }
 
 
@@ -66,15 +69,14 @@ def main() -> None:
                 folder = tempfile.mkdtemp(dir=base)
                 environment = {**os.environ, "STRANDLINE_BIN": str(version / "bin/strandline"), "MEASURE": measure}
                 output = subprocess.check_output([version / "bin/python", __file__, folder], env=environment)
-                for name, figure in json.loads(output.splitlines()[-1]).items():
-                    found[name][index].append(figure)
+                for name, runs in json.loads(output.splitlines()[-1]).items():
+                    found[name][index].extend(runs)
                 shutil.rmtree(folder)
             for name, both in found.items():
-                cells = (f"{shown(statistics.median(it))} ({shown(min(it))} to {shown(max(it))})" for it in both)
-                print(f"| {measure}: {name} | {' | '.join(cells)} |", flush=True)
+                print(f"| {measure}: {name} | {' | '.join(map(cell, both))} |", flush=True)
 
 
 if "MEASURE" in os.environ:
-    print(json.dumps(MEASURES[os.environ["MEASURE"]](Path(sys.argv[1]))))
+    print(json.dumps(collected(MEASURES[os.environ["MEASURE"]](Path(sys.argv[1])))))
 else:
     main()
