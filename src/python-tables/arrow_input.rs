@@ -6,12 +6,9 @@
 
 use std::sync::Arc;
 
-use arrow_array::ffi::{FFI_ArrowArray, from_ffi};
-use arrow_array::ffi_stream::{FFI_ArrowArrayStream, RecordBatchStreamReader};
-use arrow_array::{RecordBatch, RecordBatchIterator, RecordBatchOptions, RecordBatchReader, StructArray};
+use arrow_array::{RecordBatch, RecordBatchIterator};
 use arrow_schema::extension::EXTENSION_TYPE_NAME_KEY;
-use arrow_schema::ffi::FFI_ArrowSchema;
-use arrow_schema::{ArrowError, Schema, SchemaRef};
+use arrow_schema::{ArrowError, Schema};
 use pyo3::exceptions::{PyStopIteration, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
@@ -20,8 +17,7 @@ use strandline_columns::encoder;
 use strandline_python_names as names;
 use strandline_python_runtime::signals::Raised;
 
-use crate::capsules::{ARRAY, SCHEMA, STREAM};
-use crate::null_columns;
+use crate::capsules;
 use crate::table_spec::{Batches, TableSpec};
 
 /// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
@@ -78,22 +74,17 @@ fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
         && schema.hasattr("__arrow_c_schema__")?
     {
         let schema = schema.call_method0("__arrow_c_schema__")?.cast_into::<PyCapsule>()?;
-        let schema = Arc::new(imported_schema(&schema)?.map_err(wrong)?);
-        return Ok(Box::new(Reader { reader: data.clone().unbind(), schema }));
+        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(wrong)?);
+        let reader = data.clone().unbind();
+        let next =
+            move || Python::attach(|py| next_batch(reader.bind(py))).unwrap_or_else(|error| Some(Err(raise(error))));
+        return Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(next), schema)));
     }
     if data.hasattr("__arrow_c_stream__")? {
-        let capsule = data.call_method0("__arrow_c_stream__")?.cast_into::<PyCapsule>()?;
-        let pointer = capsule.pointer_checked(Some(STREAM))?.cast::<FFI_ArrowArrayStream>();
-        // SAFETY: a capsule of this name holds an ArrowArrayStream (Arrow's PyCapsule interface) that no other code
-        // uses. It is moved out, and its old place is marked as released, so that the capsule frees nothing.
-        #[allow(unsafe_code)]
-        let stream = unsafe { FFI_ArrowArrayStream::from_raw(pointer.as_ptr()) };
-        return Ok(Box::new(RecordBatchStreamReader::try_new(null_columns::corrected(stream)).map_err(wrong)?));
+        return capsules::batches(data)?.map_err(wrong);
     }
     if data.hasattr("__arrow_c_array__")? {
-        let capsules = data.call_method0("__arrow_c_array__")?;
-        let (schema, array): (Bound<'_, PyCapsule>, Bound<'_, PyCapsule>) = capsules.extract()?;
-        let batch = one_batch(&schema, &array)?.map_err(wrong)?;
+        let batch = capsules::batch(data)?.map_err(wrong)?;
         let schema = batch.schema();
         return Ok(Box::new(RecordBatchIterator::new([Ok(batch)], schema)));
     }
@@ -118,36 +109,11 @@ fn raise(error: PyErr) -> ArrowError {
     ArrowError::ExternalError(Box::new(error))
 }
 
-/// A `pyarrow.RecordBatchReader`, or an object with the same methods.
-struct Reader {
-    reader: Py<PyAny>,
-    schema: SchemaRef,
-}
-
-impl Reader {
-    fn read(&self, py: Python<'_>) -> PyResult<Option<Result<RecordBatch, ArrowError>>> {
-        let batch = match self.reader.bind(py).call_method0("read_next_batch") {
-            Ok(batch) => batch,
-            Err(error) if error.is_instance_of::<PyStopIteration>(py) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let (schema, array): (Bound<'_, PyCapsule>, Bound<'_, PyCapsule>) =
-            batch.call_method0("__arrow_c_array__")?.extract()?;
-        one_batch(&schema, &array).map(Some)
-    }
-}
-
-impl Iterator for Reader {
-    type Item = Result<RecordBatch, ArrowError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        Python::attach(|py| self.read(py)).unwrap_or_else(|error| Some(Err(raise(error))))
-    }
-}
-
-impl RecordBatchReader for Reader {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
+/// Returns the next batch of a `pyarrow.RecordBatchReader`, or of an object with the same methods.
+fn next_batch(reader: &Bound<'_, PyAny>) -> PyResult<Option<Result<RecordBatch, ArrowError>>> {
+    match reader.call_method0("read_next_batch") {
+        Err(error) if error.is_instance_of::<PyStopIteration>(reader.py()) => Ok(None),
+        batch => capsules::batch(&batch?).map(Some),
     }
 }
 
@@ -173,41 +139,4 @@ impl Iterator for Interrupted {
         };
         Some(self.raised.take().map_or(next, |interrupt| Err(raise(interrupt))))
     }
-}
-
-/// Reads the schema in a capsule. The capsule keeps ownership.
-fn imported_schema(capsule: &Bound<'_, PyCapsule>) -> PyResult<Result<Schema, ArrowError>> {
-    let pointer = capsule.pointer_checked(Some(SCHEMA))?;
-    // SAFETY: a capsule of this name holds an ArrowSchema (Arrow's PyCapsule interface), which lives as long as the
-    // capsule does; it is only read.
-    #[allow(unsafe_code)]
-    let schema = unsafe { pointer.cast::<FFI_ArrowSchema>().as_ref() };
-    Ok(Schema::try_from(schema))
-}
-
-/// Reads the batch in two capsules.
-fn one_batch(schema: &Bound<'_, PyCapsule>, array: &Bound<'_, PyCapsule>) -> PyResult<Result<RecordBatch, ArrowError>> {
-    let pointer = array.pointer_checked(Some(ARRAY))?.cast::<FFI_ArrowArray>();
-    // SAFETY: a capsule of this name holds an ArrowArray (Arrow's PyCapsule interface) that no other code uses. It is
-    // moved out, and its old place is marked as released, so that the capsule frees nothing.
-    #[allow(unsafe_code)]
-    let mut array = unsafe { FFI_ArrowArray::from_raw(pointer.as_ptr()) };
-    let pointer = schema.pointer_checked(Some(SCHEMA))?;
-    // SAFETY: a capsule of this name holds an ArrowSchema, which lives as long as the capsule does; it is only read.
-    #[allow(unsafe_code)]
-    let schema = unsafe { pointer.cast::<FFI_ArrowSchema>().as_ref() };
-    if array.is_released() {
-        return Ok(Err(ArrowError::CDataInterface("its array was released before".to_owned())));
-    }
-    null_columns::correct_array(&mut array, schema);
-    // SAFETY: both come from one call of `__arrow_c_array__`, whose promise is that the array is laid out as the schema
-    // says.
-    #[allow(unsafe_code)]
-    let data = unsafe { from_ffi(array, schema) };
-    Ok(Schema::try_from(schema).and_then(|known| {
-        let data = data?;
-        let options = RecordBatchOptions::new().with_row_count(Some(data.len()));
-        let (_, columns, _) = StructArray::from(data).into_parts();
-        RecordBatch::try_new_with_options(Arc::new(known), columns, &options)
-    }))
 }

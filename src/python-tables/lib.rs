@@ -5,7 +5,6 @@ pub mod batches;
 pub(crate) mod capsules;
 pub mod data_dir;
 pub mod join;
-pub(crate) mod null_columns;
 pub mod origin;
 pub(crate) mod pickling;
 pub mod position;

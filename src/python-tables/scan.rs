@@ -27,7 +27,7 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 
 use crate::batches::{NativeBatches, Warning};
-use crate::capsules::{SCHEMA, STREAM};
+use crate::capsules::{self, SCHEMA, STREAM};
 use crate::origin::{Location, Origin, layout};
 use crate::position::Resumed;
 use crate::{pickling, position, store_logs};
@@ -558,10 +558,5 @@ impl NativeScan {
 
 /// Reads the schema in a capsule. The capsule keeps ownership.
 fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
-    let pointer = capsule.pointer_checked(Some(SCHEMA))?;
-    // SAFETY: a capsule of this name holds an ArrowSchema (Arrow's PyCapsule interface), which lives as long as the
-    // capsule does; it is read here and nothing of it is kept.
-    #[allow(unsafe_code)]
-    let schema = unsafe { pointer.cast::<FFI_ArrowSchema>().as_ref() };
-    Schema::try_from(schema).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
+    Schema::try_from(capsules::schema(capsule)?).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
 }
