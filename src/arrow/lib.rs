@@ -61,6 +61,7 @@ pub use fetch::FetchSource;
 pub use follow::Follow;
 pub use parts::ScanParts;
 pub use plan::{TableOptions, TablePlan};
+pub use problems::Notices;
 pub use reader::{Progress, ScanReader};
 pub use scan::{Scan, ScanOptions};
 pub use schema::{Binary, Column, Decoding, Shape};

@@ -1,6 +1,6 @@
-//! The cells of a batch that could not be decoded.
+//! The cells of a batch that could not be decoded, and the notices about values that could.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow_array::builder::{BinaryBuilder, StringBuilder};
@@ -9,7 +9,28 @@ use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
 use super::schema::error_fields;
-use strandline_columns::Misfit;
+use strandline_columns::{Misfit, count};
+
+/// What a reader has found in the values so far, for warnings to the user.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Notices {
+    /// The fields that have no column, although all fields were wanted, because the columns were inferred from a sample.
+    /// Each has the number of records with this field.
+    pub left_out: BTreeMap<String, u64>,
+    /// The columns that [`Shape::untyped`](super::Shape::untyped) has found in the rows of a scan.
+    pub untyped: BTreeSet<String>,
+    /// The warnings about values that were read otherwise than they were probably meant.
+    pub warnings: BTreeSet<String>,
+}
+
+impl Notices {
+    /// Adds the notices about further rows.
+    pub(super) fn add(&mut self, other: Notices) {
+        other.left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
+        self.untyped.extend(other.untyped);
+        self.warnings.extend(other.warnings);
+    }
+}
 
 /// A cell that could not be decoded.
 pub(super) struct Problem {

@@ -3,7 +3,7 @@
 //! Values with fields are decoded on all cores. The reader collects a few parts of the log for each core, waits until
 //! all of them are decoded, and returns them in their order. So no thread outlives a call, and memory is bounded.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,12 +16,12 @@ use strandline_record::batches;
 
 use super::ScanError;
 use super::parallel::{self, Room, Slice};
+use super::problems::Notices;
 use super::rows::{Finished, Rows};
 use super::scan::{BATCH_ROWS, Scan};
 use super::schema::{Binary, OnError, Shape};
 use super::source::{Cursor, PartitionRange, SharedSource};
 use super::times::Times;
-use strandline_columns::count;
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
@@ -102,9 +102,7 @@ impl Scan {
             times: self.times,
             may_outgrow: false,
             failed: None,
-            left_out: BTreeMap::new(),
-            untyped: BTreeSet::new(),
-            warnings: BTreeSet::new(),
+            notices: Notices::default(),
             has_misfits: false,
             progress: Arc::new(Progress { offsets: self.offsets(), done: AtomicU64::new(0) }),
         }
@@ -214,9 +212,7 @@ pub struct ScanReader {
     may_outgrow: bool,
     /// The error to return after the rows before it.
     failed: Option<ScanError>,
-    left_out: BTreeMap<String, u64>,
-    untyped: BTreeSet<String>,
-    warnings: BTreeSet<String>,
+    notices: Notices,
     has_misfits: bool,
     progress: Arc<Progress>,
 }
@@ -232,20 +228,9 @@ impl ScanReader {
         self.progress.clone()
     }
 
-    /// Returns the fields of values that have no column, although all fields were wanted, because the columns were
-    /// inferred from a sample. Each has the number of records with this field, among those read so far.
-    pub fn left_out(&self) -> &BTreeMap<String, u64> {
-        &self.left_out
-    }
-
-    /// Returns the columns that [`Shape::untyped`] has found in the rows so far.
-    pub fn untyped(&self) -> &BTreeSet<String> {
-        &self.untyped
-    }
-
-    /// Returns the warnings about the values so far.
-    pub fn warnings(&self) -> &BTreeSet<String> {
-        &self.warnings
+    /// Returns the notices about the values so far.
+    pub fn notices(&self) -> &Notices {
+        &self.notices
     }
 
     /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
@@ -300,14 +285,13 @@ impl ScanReader {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(Finished { batch, failed, misfits, left_out, warnings }) = next? else { return Ok(None) };
-        if self.may_outgrow && (misfits || !left_out.is_empty()) {
+        let Some(Finished { batch, failed, misfits, notices }) = next? else { return Ok(None) };
+        if self.may_outgrow && (misfits || !notices.left_out.is_empty()) {
             return Err(ScanError::Outgrown);
         }
-        left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
-        self.warnings.extend(warnings);
+        self.notices.add(notices);
         self.has_misfits |= misfits;
-        self.untyped.extend(self.shape.untyped(&batch).cloned());
+        self.notices.untyped.extend(self.shape.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {

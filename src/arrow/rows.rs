@@ -19,7 +19,7 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 use super::ScanError;
 use super::column::ColumnBuilder;
 use super::headers::HeadersBuilder;
-use super::problems::Problems;
+use super::problems::{Notices, Problems};
 use super::schema::{Column, Inferred, OnError, Shape};
 use super::times::Times;
 use strandline_codecs::{KEY, SchemaBuilder};
@@ -69,10 +69,7 @@ pub(super) struct Finished {
     pub(super) failed: Option<ScanError>,
     /// Whether a value does not fit an inferred column.
     pub(super) misfits: bool,
-    /// If all fields are wanted: the fields without a column, and the number of rows that have them.
-    pub(super) left_out: BTreeMap<String, u64>,
-    /// The warnings about values that were read otherwise than they were probably meant.
-    pub(super) warnings: Vec<String>,
+    pub(super) notices: Notices,
 }
 
 impl<'a> Rows<'a> {
@@ -307,10 +304,10 @@ impl<'a> Rows<'a> {
             }
         }
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
-        let (mut misfits, mut left_out, mut warnings) = (false, BTreeMap::new(), Vec::new());
+        let (mut misfits, mut notices) = (false, Notices::default());
         if let Some((shown, json)) = self.json.take() {
             let decoded = json.finish()?;
-            warnings = decoded.warnings;
+            notices.warnings.extend(decoded.warnings);
             for bad in decoded.bad {
                 match bad.reason {
                     Reason::Value(reason) => problems.note(bad.row, "value", "json", bad.bytes, reason),
@@ -320,8 +317,8 @@ impl<'a> Rows<'a> {
                             match self.shape.on_error {
                                 OnError::Raise => misfit.problem = format!("{}: {FROM_SAMPLE}", misfit.problem),
                                 OnError::Null => {
-                                    warnings
-                                        .push(format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field));
+                                    let warning = format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field);
+                                    notices.warnings.insert(warning);
                                 }
                                 OnError::Column => {}
                             }
@@ -331,7 +328,7 @@ impl<'a> Rows<'a> {
                 }
             }
             fields = shown.into_iter().zip(decoded.columns).collect();
-            left_out = decoded.left_out;
+            notices.left_out = decoded.left_out;
         }
         if let Some((shown, values)) = self.schemas.take() {
             let decoded = values.finish()?;
@@ -339,7 +336,7 @@ impl<'a> Rows<'a> {
                 problems.note(bad.row, "value", "what its schema says", bad.bytes, bad.reason);
             }
             fields = shown.into_iter().zip(decoded.columns).collect();
-            (misfits, left_out) = (decoded.outgrown, decoded.left_out);
+            (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
         }
         let mut keys = None;
         if let Some(builder) = self.keys.take() {
@@ -388,7 +385,7 @@ impl<'a> Rows<'a> {
             Some((row, error)) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        Ok(Finished { batch, failed, misfits, left_out, warnings })
+        Ok(Finished { batch, failed, misfits, notices })
     }
 
     fn partitions(&self) -> Int32Array {

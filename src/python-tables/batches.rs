@@ -1,7 +1,7 @@
 //! The record batches of a scan, one by one, for libraries with Arrow's PyCapsule interface; and the warning about
 //! fields without a column.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +12,7 @@ use arrow_schema::{ArrowError, SchemaRef};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
-use strandline_arrow::{Progress, Scan, ScanError, ScanReader};
+use strandline_arrow::{Notices, Progress, Scan, ScanError, ScanReader};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Apart, Home, errors};
@@ -40,25 +40,11 @@ pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Ite
     source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
 }
 
-/// All that a reader has noted.
-#[derive(Default, PartialEq)]
-struct Noted {
-    left_out: BTreeMap<String, u64>,
-    untyped: BTreeSet<String>,
-    warnings: Vec<String>,
-}
-
-impl Noted {
-    fn of(reader: &ScanReader) -> Noted {
-        let warnings = reader.warnings().iter().cloned().collect();
-        Noted { left_out: reader.left_out().clone(), untyped: reader.untyped().clone(), warnings }
-    }
-
-    fn warn(&self, py: Python<'_>, topic: &str) -> PyResult<()> {
-        warn(py, topic, &self.left_out)?;
-        warn_of_untyped(py, &self.untyped)?;
-        source::warn(py, &self.warnings)
-    }
+/// Warns about all that a reader has noted.
+fn warn_of_all(py: Python<'_>, topic: &str, notices: &Notices) -> PyResult<()> {
+    warn(py, topic, &notices.left_out)?;
+    warn_of_untyped(py, &notices.untyped)?;
+    source::warn(py, &Vec::from_iter(notices.warnings.iter().cloned()))
 }
 
 /// A reader for code that may not be Python: at its end it warns about fields that have no column.
@@ -80,9 +66,9 @@ impl Iterator for Warning {
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.reader.next();
         // Some consumers ask once more at the end.
-        if next.is_none() && !std::mem::replace(&mut self.ended, true) && Noted::of(&self.reader) != Noted::default() {
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) && *self.reader.notices() != Notices::default() {
             // While the interpreter exits, the warning cannot be shown.
-            let warned = Python::try_attach(|py| Noted::of(&self.reader).warn(py, &self.topic));
+            let warned = Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
             return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
         }
         next
@@ -153,8 +139,8 @@ impl NativeBatches {
         match batches.next(py)? {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
             Ok(None) => {
-                let noted = Noted::of(&batches.reader.lock());
-                noted.warn(py, &self.topic).map(|()| None)
+                let notices = batches.reader.lock().notices().clone();
+                warn_of_all(py, &self.topic, &notices).map(|()| None)
             }
             Err(ScanError::Outgrown) => {
                 self.outgrown.store(true, Ordering::Relaxed);

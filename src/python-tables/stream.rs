@@ -103,11 +103,11 @@ impl Inner {
         self.shape.lock().clone_from(follow.shape());
         self.positions.lock().clone_from(follow.positions());
         let mut known = self.warned.lock();
-        let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
+        let new = follow.notices().left_out.iter().filter(|(field, _)| !known.contains(*field));
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         let warnings: Vec<String> =
-            follow.warnings().iter().filter(|it| known.insert((*it).clone())).cloned().collect();
+            follow.notices().warnings.iter().filter(|it| known.insert((*it).clone())).cloned().collect();
         drop(known);
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.

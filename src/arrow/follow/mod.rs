@@ -31,9 +31,10 @@ use strandline_protocol::ErrorCode;
 use self::gathered::{Gathered, Limits};
 use super::ScanError;
 use super::parts::ScanParts;
+use super::problems::Notices;
 use super::rows::{Finished, Rows};
 use super::schema::{Column, Shape};
-use strandline_columns::{Inference, count};
+use strandline_columns::Inference;
 
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -69,8 +70,7 @@ pub struct Follow {
     events: Option<VecDeque<RebalanceEvent>>,
     /// Whether the cluster has returned metadata of the topic.
     met: bool,
-    left_out: BTreeMap<String, u64>,
-    warnings: BTreeSet<String>,
+    notices: Notices,
     /// The offset after the returned rows of each partition.
     positions: BTreeMap<i32, Offset>,
     /// Whether the fields of JSON values are still to be inferred.
@@ -121,8 +121,7 @@ impl Follow {
             going: Vec::new(),
             events: None,
             met: false,
-            left_out: BTreeMap::new(),
-            warnings: BTreeSet::new(),
+            notices: Notices::default(),
         })
     }
 
@@ -147,16 +146,9 @@ impl Follow {
         self.schema.clone()
     }
 
-    /// Returns the fields of values that have no column, like [`ScanReader::left_out`].
-    ///
-    /// [`ScanReader::left_out`]: super::ScanReader::left_out
-    pub fn left_out(&self) -> &BTreeMap<String, u64> {
-        &self.left_out
-    }
-
-    /// Returns the warnings about the values so far.
-    pub fn warnings(&self) -> &BTreeSet<String> {
-        &self.warnings
+    /// Returns the notices about the values so far.
+    pub fn notices(&self) -> &Notices {
+        &self.notices
     }
 
     /// Returns the partitions that are assigned now.
@@ -402,12 +394,11 @@ impl Follow {
         for batch in &self.gathered.batches {
             rows.add_fetched(batch);
         }
-        let Finished { batch: made, failed, left_out, warnings, .. } = rows.finish()?;
+        let Finished { batch: made, failed, notices, .. } = rows.finish()?;
         if let (0, Some(error)) = (made.num_rows(), failed) {
             return Err(error);
         }
-        self.warnings.extend(warnings);
-        left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
+        self.notices.add(notices);
         for batch in self.gathered.take(made.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
             let leader_epoch = batch.leader_epoch();
