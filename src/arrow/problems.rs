@@ -9,7 +9,7 @@ use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
 use super::schema::error_fields;
-use strandline_columns::{Misfit, count};
+use strandline_columns::{BadValue, count};
 
 /// What a reader has found in the values so far, for warnings to the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,16 +34,11 @@ impl Notices {
 
 /// A cell that could not be decoded.
 pub(super) struct Problem {
-    /// The invalid field of a JSON value, if the rest is valid.
-    pub(super) field: Option<Misfit>,
     /// `key` or `value`.
     pub(super) column: &'static str,
     /// The expected format.
     pub(super) wanted: &'static str,
-    /// Its bytes.
-    pub(super) bytes: Vec<u8>,
-    /// The reason.
-    pub(super) reason: String,
+    pub(super) bad: BadValue,
 }
 
 /// The first problem of each row, if it has one.
@@ -57,22 +52,16 @@ impl Problems {
         Problems { rows, by_row: BTreeMap::new() }
     }
 
+    /// Adds the invalid cells of the key or the value, which were expected in the format `wanted`.
     pub(super) fn note(
         &mut self,
-        row: usize,
         column: &'static str,
         wanted: &'static str,
-        bytes: Vec<u8>,
-        reason: String,
+        cells: impl IntoIterator<Item = BadValue>,
     ) {
-        self.by_row.entry(row).or_insert(Problem { field: None, column, wanted, bytes, reason });
-    }
-
-    /// Adds a field of a JSON value that does not fit its column.
-    pub(super) fn note_field(&mut self, row: usize, bytes: Vec<u8>, misfit: Misfit) {
-        let reason = format!("{} = {}, {}", misfit.field, misfit.value, misfit.problem);
-        let problem = Problem { field: Some(misfit), column: "value", wanted: "json", bytes, reason };
-        self.by_row.entry(row).or_insert(problem);
+        for bad in cells {
+            self.by_row.entry(bad.row).or_insert(Problem { column, wanted, bad });
+        }
     }
 
     /// Returns the problem of the first row that has one.
@@ -86,8 +75,8 @@ impl Problems {
         for row in 0..self.rows {
             let problem = self.by_row.get(&row);
             columns.append_value(problem.map_or("", |problem| problem.column));
-            bytes.append_value(problem.map_or(&[][..], |problem| &problem.bytes));
-            reasons.append_value(problem.map_or("", |problem| &problem.reason));
+            bytes.append_value(problem.map_or(&[][..], |problem| &problem.bad.bytes));
+            reasons.append_value(problem.map(|problem| problem.bad.reason.to_string()).unwrap_or_default());
         }
         let arrays: Vec<ArrayRef> =
             vec![Arc::new(columns.finish()), Arc::new(bytes.finish()), Arc::new(reasons.finish())];

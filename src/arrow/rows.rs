@@ -23,7 +23,7 @@ use super::problems::{Notices, Problems};
 use super::schema::{Column, Inferred, OnError, Shape};
 use super::times::Times;
 use strandline_codecs::{KEY, SchemaBuilder};
-use strandline_columns::{JsonBuilder, Misfit, Reason};
+use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 
 /// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
 /// have 32-bit positions.
@@ -299,51 +299,45 @@ impl<'a> Rows<'a> {
                 Some(width) => format!("it must have {width} bytes"),
                 None => "its bytes are not UTF-8".to_owned(),
             };
-            for (row, bytes) in finished.iter_mut().flat_map(|finished| finished.bad.drain(..)) {
-                problems.note(row, column, decoding.name(), bytes, reason());
-            }
+            let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
+            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: Reason::Value(reason()) });
+            problems.note(column, decoding.name(), bad);
         }
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let (mut misfits, mut notices) = (false, Notices::default());
         if let Some((shown, json)) = self.json.take() {
-            let decoded = json.finish()?;
+            let mut decoded = json.finish()?;
             notices.warnings.extend(decoded.warnings);
-            for bad in decoded.bad {
-                match bad.reason {
-                    Reason::Value(reason) => problems.note(bad.row, "value", "json", bad.bytes, reason),
-                    Reason::Field(mut misfit) => {
-                        if self.shape.inferred != Inferred::No && !misfit.is_unreadable {
-                            misfits = true;
-                            match self.shape.on_error {
-                                OnError::Raise => misfit.problem = format!("{}: {FROM_SAMPLE}", misfit.problem),
-                                OnError::Null => {
-                                    let warning = format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field);
-                                    notices.warnings.insert(warning);
-                                }
-                                OnError::Column => {}
-                            }
+            for bad in &mut decoded.bad {
+                if let Reason::Field(misfit) = &mut bad.reason
+                    && self.shape.inferred != Inferred::No
+                    && !misfit.is_unreadable
+                {
+                    misfits = true;
+                    match self.shape.on_error {
+                        OnError::Raise => misfit.problem = format!("{}: {FROM_SAMPLE}", misfit.problem),
+                        OnError::Null => {
+                            let warning = format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field);
+                            notices.warnings.insert(warning);
                         }
-                        problems.note_field(bad.row, bad.bytes, misfit);
+                        OnError::Column => {}
                     }
                 }
             }
+            problems.note("value", "json", decoded.bad);
             fields = shown.into_iter().zip(decoded.columns).collect();
             notices.left_out = decoded.left_out;
         }
         if let Some((shown, values)) = self.schemas.take() {
             let decoded = values.finish()?;
-            for bad in decoded.bad {
-                problems.note(bad.row, "value", "what its schema says", bad.bytes, bad.reason);
-            }
+            problems.note("value", "what its schema says", decoded.bad);
             fields = shown.into_iter().zip(decoded.columns).collect();
             (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
         }
         let mut keys = None;
         if let Some(builder) = self.keys.take() {
             let decoded = builder.finish()?;
-            for bad in decoded.bad {
-                problems.note(bad.row, "key", "what its schema says", bad.bytes, bad.reason);
-            }
+            problems.note("key", "what its schema says", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
         }
@@ -401,13 +395,13 @@ impl<'a> Rows<'a> {
         let (row, problem) = problems.first()?;
         let (partition, _) = self.origins.iter().find(|(_, end)| row < *end)?;
         let (partition, offset) = (TopicPartition::clone(partition), self.offsets[row]);
-        let error = match &problem.field {
-            Some(Misfit { field, value, problem, .. }) => {
+        let error = match &problem.bad.reason {
+            Reason::Field(Misfit { field, value, problem, .. }) => {
                 let (field, value, problem) = (field.clone(), value.clone(), problem.clone());
                 ScanError::Field { partition, offset, field, value, problem }
             }
-            None => {
-                let (column, wanted, reason) = (problem.column, problem.wanted, problem.reason.clone());
+            Reason::Value(reason) => {
+                let (column, wanted, reason) = (problem.column, problem.wanted, reason.clone());
                 ScanError::Decode { partition, offset, column, wanted, reason }
             }
         };

@@ -151,9 +151,9 @@ pub fn by_schema<'a>(
                 let (mut is_good, mut again) = (vec![true; rows.len()], Vec::new());
                 for bad in finished.bad {
                     is_good[bad.row] = false;
-                    match bad.reason == OVERFLOW {
-                        true => again.push(rows[bad.row]),
-                        false => groups.push(Group::Bad(rows[bad.row], bad.reason)),
+                    match bad.reason.to_string() {
+                        reason if reason == OVERFLOW => again.push(rows[bad.row]),
+                        reason => groups.push(Group::Bad(rows[bad.row], reason)),
                     }
                 }
                 match (&again[..], finished.overflows.len()) {

@@ -22,23 +22,13 @@ use crate::debezium::connect::Changes;
 use crate::json_schema::bytes::ByteColumns;
 use crate::plan::{AsJson, Read};
 use crate::{Error, columns, json_schema};
-use strandline_columns::Inferred;
 use strandline_columns::types::{self, Path};
+use strandline_columns::{BadValue, Inferred};
 use strandline_columns::{JsonBuilder, Misfit, Reason, count};
 use strandline_json::number::{Parts, is_number};
 
 /// How many bytes the cells of one record batch may take besides the bytes of the values.
 const MAX_GROWN: usize = 1 << 30;
-
-/// A value that could not be decoded.
-pub struct BadValue {
-    /// Its index.
-    pub row: usize,
-    /// The whole value.
-    pub bytes: Vec<u8>,
-    /// What is wrong.
-    pub reason: String,
-}
 
 /// The decoded columns.
 pub struct Finished {
@@ -159,7 +149,7 @@ impl SchemaBuilder {
         let Some(value) = value else { return self.push_null() };
         self.size += value.len();
         if let Err(reason) = self.read(value, header) {
-            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason });
+            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason: Reason::Value(reason) });
             self.push_null();
         }
     }
@@ -346,15 +336,12 @@ impl SchemaBuilder {
             Part::Json(json) => {
                 let decoded = json.finish()?;
                 for bad in decoded.bad {
-                    let reason = match bad.reason {
-                        Reason::Value(reason) => reason,
-                        Reason::Field(misfit) => {
-                            // A field that no schema names may have got its type from other records.
-                            self.outgrown |= !misfit.is_unreadable;
-                            self.overflows.extend(self.overflow_of(&misfit));
-                            format!("{} = {}, {}", misfit.field, misfit.value, misfit.problem)
-                        }
-                    };
+                    if let Reason::Field(misfit) = &bad.reason {
+                        // A field that no schema names may have got its type from other records.
+                        self.outgrown |= !misfit.is_unreadable;
+                        self.overflows.extend(self.overflow_of(misfit));
+                    }
+                    let reason = Reason::Value(bad.reason.to_string());
                     self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
                 }
                 // If all records were looked at, such an object has too many names for columns.

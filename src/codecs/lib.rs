@@ -38,7 +38,7 @@ use strandline_registry::client::{RegistryClient, RegistryError};
 
 pub use self::alone::single;
 pub use self::avro::recipe::AvroRecipe;
-pub use self::builder::{BadValue, Finished, SchemaBuilder};
+pub use self::builder::{Finished, SchemaBuilder};
 pub use self::decoded::KEY;
 pub use self::json_text::json_text;
 pub use self::protobuf::write::{Newest, ProtobufRecipe};

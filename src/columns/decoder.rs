@@ -3,6 +3,7 @@
 //! A field that does not fit its column is null, and is reported. A value that is no object is null in all columns.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::mem::take;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ pub struct JsonBuilder {
     left_out: BTreeMap<String, u64>,
 }
 
-/// A value that is not a JSON object, which is null in every column; or one invalid field, which alone is null.
+/// A value that cannot be decoded, which is null in every column; or one invalid field, which alone is null.
 #[derive(Debug)]
 pub struct BadValue {
     /// The index of the value.
@@ -42,10 +43,19 @@ pub struct BadValue {
 /// Why a value is invalid.
 #[derive(Debug)]
 pub enum Reason {
-    /// It is not a JSON object.
+    /// The whole value is invalid: for example, it is not a JSON object.
     Value(String),
     /// A field does not fit its column.
     Field(Misfit),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::Value(reason) => f.write_str(reason),
+            Reason::Field(Misfit { field, value, problem, .. }) => write!(f, "{field} = {value}, {problem}"),
+        }
+    }
 }
 
 /// A value that does not fit its column.
