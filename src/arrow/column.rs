@@ -6,13 +6,11 @@
 use std::sync::Arc;
 
 use arrow_array::types::{Float32Type, Float64Type, Int16Type, Int32Type, Int64Type};
-use arrow_array::{
-    Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BinaryViewArray, LargeBinaryArray, LargeStringArray,
-    PrimitiveArray, StringArray,
-};
-use arrow_buffer::{Buffer, NullBuffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer};
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BinaryViewArray, PrimitiveArray};
+use arrow_buffer::{Buffer, NullBuffer, NullBufferBuilder, ScalarBuffer};
 use arrow_data::{ByteView, MAX_INLINE_VIEW_LEN};
 use arrow_schema::ArrowError;
+use strandline_columns::byte_array;
 
 use super::schema::{Binary, Decoding};
 
@@ -154,27 +152,16 @@ fn run(
     binary: Binary,
 ) -> Result<Finished, ArrowError> {
     let values = Buffer::from_vec(bytes);
-    let small = || -> Result<OffsetBuffer<i32>, ArrowError> {
-        let too_large = |_| ArrowError::OffsetOverflowError(values.len());
-        let ends: Result<Vec<i32>, _> = ends.iter().map(|end| i32::try_from(*end)).collect();
-        Ok(OffsetBuffer::new(ends.map_err(too_large)?.into()))
+    let build = |nulls: Option<NullBuffer>, values: Buffer| match binary {
+        Binary::Small => {
+            let ends: Result<Vec<i32>, _> = ends.iter().map(|end| i32::try_from(*end)).collect();
+            byte_array(text, ends.map_err(|_| ArrowError::OffsetOverflowError(values.len()))?, values, nulls)
+        }
+        _ => byte_array(text, ends.clone(), values, nulls),
     };
-    let large = || OffsetBuffer::new(ScalarBuffer::from(ends.clone()));
-    let fine = |array: ArrayRef| Ok(Finished { array, bad: Vec::new() });
-    if !text {
-        return match binary {
-            Binary::Small => fine(Arc::new(BinaryArray::try_new(small()?, values.clone(), nulls)?)),
-            _ => fine(Arc::new(LargeBinaryArray::try_new(large(), values, nulls)?)),
-        };
-    }
-    let build = |nulls: Option<NullBuffer>, values: Buffer| -> Result<ArrayRef, ArrowError> {
-        Ok(match binary {
-            Binary::Small => Arc::new(StringArray::try_new(small()?, values, nulls)?),
-            _ => Arc::new(LargeStringArray::try_new(large(), values, nulls)?),
-        })
-    };
-    if let Ok(array) = build(nulls.clone(), values.clone()) {
-        return fine(array);
+    let array = build(nulls.clone(), values.clone());
+    if array.is_ok() || !text {
+        return Ok(Finished { array: array?, bad: Vec::new() });
     }
     let rows = ends.len() - 1;
     let bad = rows_that_are_no_text((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));

@@ -12,6 +12,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::WriterProperties;
 use parquet::schema::types::{ColumnDescPtr, SchemaDescriptor, Type, TypePtr};
+use strandline_columns::types::children;
 
 use super::Failure;
 
@@ -148,11 +149,7 @@ fn storable(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> 
             (0..column.len()).map(|row| column.is_valid(row).then_some("{}")).collect::<StringArray>(),
         ));
     }
-    let mut fields = Vec::new();
-    with_children(kind, |field| {
-        fields.push(field.clone());
-        field.clone()
-    });
+    let fields = children(kind);
     let data = column.to_data();
     let children = data.child_data().iter().zip(&fields);
     let children =

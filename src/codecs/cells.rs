@@ -6,19 +6,18 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{
-    ArrayRef, BinaryArray, BinaryViewArray, BooleanArray, DictionaryArray, FixedSizeBinaryArray, LargeBinaryArray,
-    LargeStringArray, ListArray, MapArray, NullArray, PrimitiveArray, StringArray, StringViewArray, StructArray,
-    make_array,
+    ArrayRef, BinaryViewArray, BooleanArray, DictionaryArray, FixedSizeBinaryArray, ListArray, NullArray,
+    PrimitiveArray, StringArray, StringViewArray, StructArray, make_array,
 };
-use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
+use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBuffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, Fields};
 
-use crate::given::children;
-use strandline_columns::types::Path;
-use strandline_columns::with_unique_keys;
+use strandline_columns::types::{Path, pair_of};
+use strandline_columns::{byte_array, map_array};
 
 /// A column that grows.
 pub(crate) struct Cells {
@@ -88,6 +87,20 @@ impl Run {
         self.ends.push(i32::try_from(self.bytes.len()).unwrap_or(i32::MAX));
     }
 
+    fn finish(self, kind: &DataType, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
+        let (ends, bytes) = (offsets(self.ends)?, Buffer::from_vec(self.bytes));
+        Ok(match kind {
+            DataType::Utf8View => {
+                Arc::new(StringViewArray::from(byte_array(true, ends, bytes, nulls)?.as_string::<i32>()))
+            }
+            DataType::BinaryView => {
+                Arc::new(BinaryViewArray::from(byte_array(false, ends, bytes, nulls)?.as_binary::<i32>()))
+            }
+            DataType::Utf8 | DataType::Binary => byte_array(kind.is_string(), ends, bytes, nulls)?,
+            _ => byte_array(kind.is_string(), ends.into_iter().map(i64::from).collect(), bytes, nulls)?,
+        })
+    }
+
     fn cut(&mut self, len: usize) {
         self.ends.truncate(len);
         self.bytes.truncate(self.ends.last().map_or(0, |end| *end as usize));
@@ -114,13 +127,9 @@ impl Cells {
             DataType::FixedSizeBinary(width) => Store::Fixed(usize::try_from(*width).unwrap_or(0), Vec::new()),
             DataType::Dictionary(..) => Store::Symbols(Vec::new(), Symbols::default()),
             DataType::List(item) => Store::List(Vec::new(), Box::new(Cells::new(item.data_type()))),
-            DataType::Map(entry, _) => match entry.data_type() {
-                DataType::Struct(pair) if pair.len() == 2 => {
-                    let [key, value] = [0, 1].map(|index| Box::new(Cells::new(pair[index].data_type())));
-                    Store::Map(Vec::new(), key, value)
-                }
-                _ => Store::Null,
-            },
+            DataType::Map(..) => pair_of(kind).map_or(Store::Null, |(key, value)| {
+                Store::Map(Vec::new(), Box::new(Cells::new(key)), Box::new(Cells::new(value)))
+            }),
             DataType::Struct(fields) => {
                 Store::Struct(fields.iter().map(|field| Cells::new(field.data_type())).collect())
             }
@@ -301,8 +310,7 @@ impl Cells {
             Store::F64(values) => numbers(Buffer::from_vec(values))?,
             Store::I128(values) => numbers(Buffer::from_vec(values))?,
             Store::I256(values) => numbers(Buffer::from_vec(values))?,
-            Store::Text(run) => text(run, nulls, &self.kind)?,
-            Store::Binary(run) => binary(run, nulls, &self.kind)?,
+            Store::Text(run) | Store::Binary(run) => run.finish(&self.kind, nulls)?,
             Store::Fixed(width, bytes) => {
                 let width = i32::try_from(width).unwrap_or(i32::MAX);
                 Arc::new(FixedSizeBinaryArray::try_new_with_len(width, Buffer::from_vec(bytes), nulls, self.len)?)
@@ -315,16 +323,16 @@ impl Cells {
             }
             Store::List(ends, items) => {
                 let DataType::List(item) = &self.kind else { return Err(unexpected(&self.kind)) };
-                Arc::new(ListArray::try_new(item.clone(), offsets(ends)?, items.finish()?, nulls)?)
+                Arc::new(ListArray::try_new(
+                    item.clone(),
+                    OffsetBuffer::new(offsets(ends)?.into()),
+                    items.finish()?,
+                    nulls,
+                )?)
             }
             Store::Map(ends, keys, values) => {
                 let DataType::Map(entry, sorted) = &self.kind else { return Err(unexpected(&self.kind)) };
-                let entries = StructArray::try_new(
-                    children(entry.data_type()).into(),
-                    vec![keys.finish()?, values.finish()?],
-                    None,
-                )?;
-                Arc::new(with_unique_keys(MapArray::try_new(entry.clone(), offsets(ends)?, entries, nulls, *sorted)?)?)
+                map_array(entry.clone(), *sorted, offsets(ends)?, [keys.finish()?, values.finish()?], nulls)?
             }
             Store::Struct(columns) => {
                 let DataType::Struct(fields) = &self.kind else { return Err(unexpected(&self.kind)) };
@@ -340,36 +348,10 @@ fn unexpected(kind: &DataType) -> ArrowError {
 }
 
 /// Returns the offsets of a column from the end of each cell.
-fn offsets(ends: Vec<i32>) -> Result<OffsetBuffer<i32>, ArrowError> {
+fn offsets(ends: Vec<i32>) -> Result<Vec<i32>, ArrowError> {
     if ends.last() == Some(&i32::MAX) {
         let sentence = "a column has more than 2 GiB in one record batch: lower batch_rows".to_owned();
         return Err(ArrowError::InvalidArgumentError(sentence));
     }
-    Ok(OffsetBuffer::new([0].into_iter().chain(ends).collect::<Vec<i32>>().into()))
-}
-
-fn text(run: Run, nulls: Option<arrow_buffer::NullBuffer>, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    let array = StringArray::try_new(offsets(run.ends)?, Buffer::from_vec(run.bytes), nulls)?;
-    Ok(match kind {
-        DataType::Utf8View => Arc::new(StringViewArray::from(&array)),
-        DataType::LargeUtf8 => {
-            let (ends, bytes, nulls) = array.into_parts();
-            let ends: Vec<i64> = ends.iter().map(|end| i64::from(*end)).collect();
-            Arc::new(LargeStringArray::try_new(OffsetBuffer::new(ends.into()), bytes, nulls)?)
-        }
-        _ => Arc::new(array),
-    })
-}
-
-fn binary(run: Run, nulls: Option<arrow_buffer::NullBuffer>, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    let array = BinaryArray::try_new(offsets(run.ends)?, Buffer::from_vec(run.bytes), nulls)?;
-    Ok(match kind {
-        DataType::BinaryView => Arc::new(BinaryViewArray::from(&array)),
-        DataType::LargeBinary => {
-            let (ends, bytes, nulls) = array.into_parts();
-            let ends: Vec<i64> = ends.iter().map(|end| i64::from(*end)).collect();
-            Arc::new(LargeBinaryArray::try_new(OffsetBuffer::new(ends.into()), bytes, nulls)?)
-        }
-        _ => Arc::new(array),
-    })
+    Ok([0].into_iter().chain(ends).collect())
 }

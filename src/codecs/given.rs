@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
-use arrow_schema::{DataType, Field, FieldRef};
+use arrow_schema::{DataType, Field};
 use strandline_columns::join::joined;
-use strandline_columns::types::{flat, item_of, with_children};
+use strandline_columns::types::{children, flat, item_of, with_children};
 
 /// The key in the metadata of a column that says what its cells were. `python/strandline/_sending/frames.py` sets it.
 const CELLS: &str = "strandline.cells";
@@ -46,16 +46,6 @@ pub fn with_first_cells(field: &Field, cells: &ArrayRef) -> Field {
 
 pub(crate) fn has_union(kind: &DataType) -> bool {
     matches!(kind, DataType::Union(..)) || children(kind).iter().any(|child| has_union(child.data_type()))
-}
-
-/// Returns the fields directly within a type.
-pub(crate) fn children(kind: &DataType) -> Vec<FieldRef> {
-    match kind {
-        DataType::Struct(fields) => fields.to_vec(),
-        DataType::Union(fields, _) => fields.iter().map(|(_, field)| field.clone()).collect(),
-        DataType::Map(entry, _) => vec![entry.clone()],
-        kind => item_of(kind).cloned().into_iter().collect(),
-    }
 }
 
 /// Returns a type with the join of each union's types in its place.

@@ -12,11 +12,11 @@ use arrow_buffer::i256;
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Field};
 use strandline_columns::encoder::{Encoder, UUID};
-use strandline_columns::types::{flat, item_of, pair_of, retyped, with_children};
+use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
 use strandline_json::raw;
 use strandline_json::write::Style;
 
-use crate::given::{children, has_union};
+use crate::given::has_union;
 
 pub(crate) const NOT_NULL: &str = "a cell is null, and its field cannot be";
 pub(crate) const OTHER_KIND: &str = "its value is of another kind than its field";

@@ -3,18 +3,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow_array::{
-    ArrayRef, BinaryArray, BooleanArray, Float64Array, Int64Array, ListArray, MapArray, NullArray, StringArray,
-    StructArray, make_array,
-};
+use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, ListArray, NullArray, StructArray, make_array};
 use arrow_buffer::{BooleanBufferBuilder, MutableBuffer, NullBufferBuilder, OffsetBuffer};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
 use strandline_json::{Lead, Reader, Type, raw};
 
+use crate::arrays::{byte_array, map_array};
 use crate::decoder::Misfit;
-use crate::maps::with_unique_keys;
 use crate::modes::Inferred;
 use crate::scalars::{self, Double, Parse, Rules};
 use crate::types::{flat, item_of};
@@ -294,7 +291,7 @@ impl Column {
 
     fn finish(mut self) -> Result<ArrayRef, ArrowError> {
         self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
-        let (nulls, offsets) = (self.nulls.finish(), |ends: Vec<i32>| OffsetBuffer::new(ends.into()));
+        let nulls = self.nulls.finish();
         let array: ArrayRef = match (self.cells, self.kind) {
             (Cells::Nothing, _) => Arc::new(NullArray::new(self.rows)),
             (Cells::Booleans(mut cells), _) => Arc::new(BooleanArray::new(cells.finish(), nulls)),
@@ -303,15 +300,17 @@ impl Column {
             (Cells::Numbers(cells, ..), kind) => {
                 make_array(ArrayData::builder(kind).len(self.rows).add_buffer(cells.into()).nulls(nulls).build()?)
             }
-            (Cells::Texts(bytes, ends), _) => Arc::new(StringArray::try_new(offsets(ends), bytes.into(), nulls)?),
-            (Cells::Bytes(bytes, ends), _) => Arc::new(BinaryArray::try_new(offsets(ends), bytes.into(), nulls)?),
-            (Cells::Lists(items, ends), _) => {
-                Arc::new(ListArray::try_new(items.field.clone(), offsets(ends), items.finish()?, nulls)?)
-            }
+            (Cells::Texts(bytes, ends), _) => byte_array(true, ends, bytes.into(), nulls)?,
+            (Cells::Bytes(bytes, ends), _) => byte_array(false, ends, bytes.into(), nulls)?,
+            (Cells::Lists(items, ends), _) => Arc::new(ListArray::try_new(
+                items.field.clone(),
+                OffsetBuffer::new(ends.into()),
+                items.finish()?,
+                nulls,
+            )?),
             (Cells::Maps(pair, ends), DataType::Map(entry, sorted)) => {
-                let (fields, [keys, values]) = (pair.iter().map(|part| part.field.clone()).collect(), *pair);
-                let entries = StructArray::try_new(fields, vec![keys.finish()?, values.finish()?], None)?;
-                Arc::new(with_unique_keys(MapArray::try_new(entry, offsets(ends), entries, nulls, sorted)?)?)
+                let [keys, values] = *pair;
+                map_array(entry, sorted, ends, [keys.finish()?, values.finish()?], nulls)?
             }
             (Cells::Objects(object), DataType::Struct(fields)) => {
                 Arc::new(StructArray::try_new_with_length(fields, object.finish()?, nulls, self.rows)?)

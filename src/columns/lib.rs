@@ -9,24 +9,24 @@
 //! | `scalars`, `moment` | the exact numbers, dates and times in such values |
 //! | `values` | what is in front of a value, and why one is no object |
 //! | [`encoder`] | from columns to values |
-//! | `maps` | maps without duplicate keys |
+//! | `arrays` | the arrays of text, bytes and maps, for all builders of columns |
 //! | `modes` | the layout of bytes, and the origin of the types |
 
+mod arrays;
 mod cells;
 mod decoder;
 pub mod encoder;
 mod infer;
 pub mod join;
-mod maps;
 mod modes;
 mod moment;
 mod scalars;
 pub mod types;
 mod values;
 
+pub use arrays::{byte_array, map_array};
 pub use decoder::{BadValue, DecodedJson, JsonBuilder, Misfit, Reason, check, count, decode};
 pub use infer::{Inference, settled};
-pub use maps::with_unique_keys;
 pub use modes::{Binary, Inferred};
 pub use values::{column_name, data, explained};
 

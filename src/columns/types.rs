@@ -75,6 +75,16 @@ pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
+/// Returns the fields directly within a type.
+pub fn children(kind: &DataType) -> Vec<FieldRef> {
+    match kind {
+        DataType::Struct(fields) => fields.to_vec(),
+        DataType::Union(fields, _) => fields.iter().map(|(_, field)| field.clone()).collect(),
+        DataType::Map(entry, _) => vec![entry.clone()],
+        kind => item_of(kind).cloned().into_iter().collect(),
+    }
+}
+
 /// Returns the same type with `change` applied to the fields directly within it, each with its index.
 pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
     match kind {

@@ -17,13 +17,12 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
-use crate::given::children;
 use crate::json_schema::marks::{Mark, only_value};
 use crate::json_schema::write::{MAX_PARTS, parts, types};
 use crate::json_schema::{described, is_single, is_untyped};
 use strandline_columns::encoder::JSON;
-use strandline_columns::types::item_of;
 use strandline_columns::types::{by_name, flat};
+use strandline_columns::types::{children, item_of};
 use strandline_json::raw;
 use strandline_json::raw::is_json;
 

@@ -1,0 +1,62 @@
+//! Assembles the arrays of text, bytes and maps from the parts that the builders of columns have collected.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{
+    Array, ArrayRef, BooleanArray, GenericBinaryArray, GenericStringArray, MapArray, OffsetSizeTrait, StructArray,
+};
+use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer};
+use arrow_cast::cast;
+use arrow_schema::{ArrowError, DataType, FieldRef};
+use arrow_select::filter::filter;
+
+use crate::types::children;
+
+/// The number of entries from which the keys of a map are looked up in a hash table.
+const MANY: usize = 16;
+
+type Nulls = Option<NullBuffer>;
+type Assembled = Result<ArrayRef, ArrowError>;
+
+/// Returns an array of text or of bytes. `ends` begins with 0, and its type decides the width of the offsets.
+pub fn byte_array<O: OffsetSizeTrait>(is_text: bool, ends: Vec<O>, bytes: Buffer, nulls: Nulls) -> Assembled {
+    let ends = OffsetBuffer::new(ends.into());
+    Ok(match is_text {
+        true => Arc::new(GenericStringArray::try_new(ends, bytes, nulls)?),
+        false => Arc::new(GenericBinaryArray::try_new(ends, bytes, nulls)?),
+    })
+}
+
+/// Returns an array of maps from all keys and all values. DuckDB and Iceberg require unique keys, so only the last entry of
+/// each key stays, which is the one that counts in Avro, Protobuf and JSON.
+pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef; 2], nulls: Nulls) -> Assembled {
+    let entries = StructArray::try_new(children(entry.data_type()).into(), pair.into(), None)?;
+    let maps = MapArray::try_new(entry.clone(), OffsetBuffer::new(ends.into()), entries, nulls.clone(), sorted)?;
+    if maps.offsets().lengths().all(|length| length < 2) {
+        return Ok(Arc::new(maps));
+    }
+    let keys = cast(maps.keys(), &DataType::Utf8)?;
+    let (keys, mut later) = (keys.as_string::<i32>(), HashSet::new());
+    let (mut is_kept, mut lengths) = (vec![true; keys.len()], Vec::with_capacity(maps.len()));
+    for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
+        let (start, end) = (*start as usize, *start as usize + length);
+        for at in (start..end).rev().filter(|at| keys.is_valid(*at)) {
+            is_kept[at] = match length < MANY {
+                true => (at + 1..end).all(|other| keys.value(other) != keys.value(at)),
+                false => later.insert(keys.value(at)),
+            };
+        }
+        if length >= MANY {
+            later.clear();
+            later.shrink_to(length);
+        }
+        lengths.push(is_kept[start..end].iter().filter(|is_kept| **is_kept).count());
+    }
+    if !is_kept.contains(&false) {
+        return Ok(Arc::new(maps));
+    }
+    let entries = filter(maps.entries(), &BooleanArray::from(is_kept))?.as_struct().clone();
+    Ok(Arc::new(MapArray::try_new(entry, OffsetBuffer::from_lengths(lengths), entries, nulls, sorted)?))
+}
