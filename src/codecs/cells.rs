@@ -19,6 +19,9 @@ use arrow_schema::{ArrowError, DataType, Fields};
 use strandline_columns::types::{Path, pair_of};
 use strandline_columns::{byte_array, map_array};
 
+use crate::budget::Budget;
+use crate::decoded::{Decoded, MISFIT};
+
 /// A column that grows.
 pub(crate) struct Cells {
     kind: DataType,
@@ -57,7 +60,7 @@ pub(crate) enum Store {
 /// Bytes one after the other, with the end of each cell.
 #[derive(Default)]
 pub(crate) struct Run {
-    pub(crate) bytes: Vec<u8>,
+    bytes: Vec<u8>,
     ends: Vec<i32>,
 }
 
@@ -82,6 +85,19 @@ impl Symbols {
 }
 
 impl Run {
+    /// Adds the bytes of a cell.
+    #[inline]
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+        self.end();
+    }
+
+    /// Adds a cell with the bytes that `write` appends.
+    pub(crate) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Decoded) -> Decoded {
+        write(&mut self.bytes).map(|()| self.end())
+    }
+
+    #[inline]
     fn end(&mut self) {
         // More than 2 GiB in one column are reported when it is finished.
         self.ends.push(i32::try_from(self.bytes.len()).unwrap_or(i32::MAX));
@@ -151,9 +167,11 @@ impl Cells {
 
     /// Adds a null cell for a value that the type cannot hold, and notes that the column needs a wider one.
     #[cold]
-    pub(crate) fn overflow(&mut self) {
+    pub(crate) fn overflow(&mut self, budget: &Budget) -> Decoded {
+        budget.overflow();
         self.overflowed = true;
         self.push_null();
+        Ok(())
     }
 
     fn children(&mut self) -> Vec<&mut Cells> {
@@ -206,23 +224,14 @@ impl Cells {
         self.valid.append_non_null();
     }
 
-    /// Completes a cell of text or bytes that were added to its run.
-    #[inline]
-    pub(crate) fn done_run(&mut self) {
-        if let Store::Text(run) | Store::Binary(run) = &mut self.store {
-            run.end();
-        }
-        self.done();
-    }
-
     /// Adds a cell of text or bytes.
-    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Decoded {
         match &mut self.store {
             Store::Text(_) if std::str::from_utf8(bytes).is_err() => return Err("a text is not UTF-8"),
-            Store::Text(run) | Store::Binary(run) => run.bytes.extend_from_slice(bytes),
-            _ => return Err("its schema has another type than the column"),
+            Store::Text(run) | Store::Binary(run) => run.push(bytes),
+            _ => return Err(MISFIT),
         }
-        self.done_run();
+        self.done();
         Ok(())
     }
 

@@ -9,6 +9,12 @@ use strandline_columns::types::per_second;
 /// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
 const MAX_DECIMAL: usize = 1024;
 
+/// Returns the text of a string in Avro or Protobuf.
+#[inline]
+pub(crate) fn utf8(bytes: &[u8]) -> Decoded<&str> {
+    str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")
+}
+
 /// Writes a text, with quotes unless it is the whole value.
 pub(crate) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
     if depth == 0 {

@@ -18,7 +18,8 @@ use strandline_registry::protobuf::wire::{Reader, unzigzag};
 use crate::avro::plan::{Fields, Read, Top, Whole};
 use crate::budget::{Budget, STEP};
 use crate::cells::{Cells, Store};
-use crate::decoded::Decoded;
+use crate::decoded::{Decoded, MISFIT};
+use crate::texts::utf8;
 
 /// How deep a value may contain others.
 pub(crate) const MAX_DEPTH: usize = 200;
@@ -99,14 +100,6 @@ impl<'a, 's> Input<'a, 's> {
         Ok(())
     }
 
-    /// Adds a null cell for a value that its column cannot hold.
-    #[cold]
-    fn overflow(&mut self, cells: &mut Cells) -> Decoded {
-        self.budget.overflow();
-        cells.overflow();
-        Ok(())
-    }
-
     /// Reads the fields of a record into its columns.
     pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
         for field in &fields.written {
@@ -136,12 +129,12 @@ impl<'a, 's> Input<'a, 's> {
             }
             (Read::Integer, Store::F64(values)) => match self.long()? {
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
-                _ => return self.overflow(cells),
+                _ => return cells.overflow(&self.budget),
             },
             (Read::Within(range), store) => match (self.long()?, store) {
                 (number, Store::I64(values)) if range.contains(&number) => values.push(number),
                 (number, Store::I32(values)) if range.contains(&number) => values.push(number as i32),
-                _ => return self.overflow(cells),
+                _ => return cells.overflow(&self.budget),
             },
             (Read::Scaled { times, by, range }, store) => {
                 let number = self.long()?;
@@ -149,25 +142,15 @@ impl<'a, 's> Input<'a, 's> {
                 match (scaled, store) {
                     (Some(scaled), Store::I64(values)) => values.push(scaled),
                     (Some(scaled), Store::I32(values)) => values.push(scaled as i32),
-                    _ => return self.overflow(cells),
+                    _ => return cells.overflow(&self.budget),
                 }
             }
             (Read::Rest, _) => {
                 let rest = self.bytes.slice(self.bytes.rest().len()).unwrap_or_default();
                 return cells.push_bytes(rest);
             }
-            (Read::Bytes, Store::Text(run)) => {
-                let text = self.run()?;
-                std::str::from_utf8(text).map_err(|_| "a string is not UTF-8")?;
-                run.bytes.extend_from_slice(text);
-                cells.done_run();
-                return Ok(());
-            }
-            (Read::Bytes, Store::Binary(run)) => {
-                run.bytes.extend_from_slice(self.run()?);
-                cells.done_run();
-                return Ok(());
-            }
+            (Read::Bytes, Store::Text(run)) => run.push(utf8(self.run()?)?.as_bytes()),
+            (Read::Bytes, Store::Binary(run)) => run.push(self.run()?),
             (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(CUT)? != [0]),
             (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?)),
             (Read::Float, Store::F64(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?).into()),
@@ -179,17 +162,13 @@ impl<'a, 's> Input<'a, 's> {
                     None => self.run()?,
                 };
                 if unscaled(bytes, *factor, *limit, store).is_none() {
-                    return self.overflow(cells);
+                    return cells.overflow(&self.budget);
                 }
             }
             (Read::Fixed(size), Store::Fixed(_, values)) => {
                 values.extend_from_slice(self.bytes.slice(*size).ok_or(CUT)?)
             }
-            (Read::Fixed(size), Store::Binary(run)) => {
-                run.bytes.extend_from_slice(self.bytes.slice(*size).ok_or(CUT)?);
-                cells.done_run();
-                return Ok(());
-            }
+            (Read::Fixed(size), Store::Binary(run)) => run.push(self.bytes.slice(*size).ok_or(CUT)?),
             (Read::Array(item), Store::List(_, items)) => {
                 self.blocks(items.width(), |input| input.cell(item, items))?;
                 cells.done_list();
@@ -212,17 +191,11 @@ impl<'a, 's> Input<'a, 's> {
                     .filter(|(index, _)| index != own)
                     .for_each(|(_, other)| other.push_null());
             }
-            (Read::Json(id), Store::Text(run)) => {
-                self.json(*id, &mut run.bytes, 0)?;
-                cells.done_run();
-                return Ok(());
-            }
+            (Read::Json(id), Store::Text(run)) => run.write(|out| self.json(*id, out, 0))?,
             (Read::JsonBranch(union, id), Store::Text(run)) => {
-                self.branch_json(*union, *id, &mut run.bytes, 1)?;
-                cells.done_run();
-                return Ok(());
+                run.write(|out| self.branch_json(*union, *id, out, 1))?
             }
-            _ => return Err("its schema has another type than the column"),
+            _ => return Err(MISFIT),
         }
         cells.done();
         Ok(())

@@ -11,7 +11,7 @@ use crate::avro::{CUT, DEEP, Input, MAX_DEPTH};
 use crate::budget::STEP;
 use crate::decoded::Decoded;
 use crate::logical::Logical;
-use crate::texts::{decimal, hex, number, text};
+use crate::texts::{decimal, hex, number, text, utf8};
 
 /// Returns the kinds of JSON values that a type becomes, one bit each; 0 if no other type becomes such a value.
 fn json_kinds(known: &Type) -> u8 {
@@ -85,7 +85,7 @@ impl Input<'_, '_> {
             Kind::Int | Kind::Long => out.extend_from_slice(self.long()?.to_string().as_bytes()),
             Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
             Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
-            Kind::String => text(std::str::from_utf8(self.run()?).map_err(|_| "a string is not UTF-8")?, out, depth),
+            Kind::String => text(utf8(self.run()?)?, out, depth),
             Kind::Bytes => text(&hex(self.run()?), out, depth),
             Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(CUT)?), out, depth),
             Kind::Enum(of_symbols) => {

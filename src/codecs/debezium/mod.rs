@@ -19,7 +19,7 @@ use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 
 use crate::avro::plan::Targets;
 use crate::avro::types::branches;
-use crate::budget::OVERFLOW;
+use crate::budget::Budget;
 use crate::cells::{Cells, Store};
 use crate::decoded::Decoded;
 use crate::logical::Logical;
@@ -85,7 +85,16 @@ impl Own {
     }
 
     /// Adds the cells of the additional columns.
-    fn push(self, operation: Option<&[u8]>, time: Option<i64>, cells: &mut [Cells]) -> Decoded {
+    fn push(
+        self,
+        operation: Option<&[u8]>,
+        time: Option<i64>,
+        cells: &mut [Cells],
+        row: usize,
+        budget: &Budget,
+    ) -> Decoded {
+        // The row has filled them with nulls, as columns that its record lacks.
+        [self.operation, self.time].into_iter().flatten().for_each(|index| cells[index].truncate(row));
         if let Some(index) = self.operation {
             match operation {
                 Some(text) => cells[index].push_bytes(text)?,
@@ -103,10 +112,7 @@ impl Own {
                 (Some(time), Store::Text(_)) => {
                     cells.push_bytes(Logical::Timestamp(TimeUnit::Millisecond, true).shown(time)?.as_bytes())?;
                 }
-                _ => {
-                    cells.overflow();
-                    return Err(OVERFLOW);
-                }
+                _ => cells.overflow(budget)?,
             }
         }
         Ok(())
@@ -255,9 +261,7 @@ impl Plan {
                         break;
                     }
                 }
-                // The additional columns were filled as ones that the record lacks.
-                own.clear(cells, row);
-                own.push(operation, time, cells)?;
+                own.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
             (Plan::Protobuf { numbers, row: plan, own }, Parsed::Protobuf(schema)) => {
@@ -283,23 +287,13 @@ impl Plan {
                 if let Some(bytes) = after.or(before.filter(|_| operation != Some(UPDATE))) {
                     input.message(bytes, plan, cells, row, 0)?;
                 }
-                own.clear(cells, row);
-                own.push(operation, time, cells)?;
+                own.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
             _ => Err(NO_CHANGE),
         }?;
         cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
         Ok(grown)
-    }
-}
-
-impl Own {
-    /// Removes the cells that a row has added to the additional columns.
-    fn clear(self, cells: &mut [Cells], row: usize) {
-        for index in [self.operation, self.time].into_iter().flatten() {
-            cells[index].truncate(row);
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
 
 use crate::decoded::Decoded;
-use crate::texts::{hex, number, text};
+use crate::texts::{hex, number, text, utf8};
 
 pub(crate) const WRONG: &str = "a field has another type than in its schema";
 
@@ -42,9 +42,7 @@ pub(crate) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, dep
         (_, Some(number), _) => out.extend_from_slice(number.to_string().as_bytes()),
         (Scalar::Float, _, Value::Fixed32(bits)) => number(f32::from_bits(bits), out, depth),
         (Scalar::Double, _, Value::Fixed64(bits)) => number(f64::from_bits(bits), out, depth),
-        (Scalar::String, _, Value::Bytes(bytes)) => {
-            text(std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?, out, depth);
-        }
+        (Scalar::String, _, Value::Bytes(bytes)) => text(utf8(bytes)?, out, depth),
         (Scalar::Bytes, _, Value::Bytes(bytes)) => text(&hex(bytes), out, depth),
         _ => return Err(WRONG),
     }

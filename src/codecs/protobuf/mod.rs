@@ -20,7 +20,7 @@ use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
 use crate::protobuf::fields::{WRONG, integer, next, scalar_json};
 use crate::protobuf::plan::{Plan, Read, Shape};
-use crate::texts::text;
+use crate::texts::utf8;
 
 /// How deep a value may contain others.
 pub(crate) const MAX_DEPTH: usize = 100;
@@ -179,13 +179,11 @@ impl<'s> Input<'s> {
                 let name =
                     known.iter().find(|(known, _)| *known == number).map_or(number.to_string(), |it| it.1.clone());
                 self.budget.grow(name.len())?;
-                text(&name, &mut run.bytes, 0);
-                cells.done_run();
-                return Ok(());
+                run.push(name.as_bytes());
             }
             (Read::Time(unit, range), Value::Bytes(bytes), Store::I64(values)) => match in_unit(bytes, *unit)? {
                 Some(number) if range.contains(&number) => values.push(number),
-                _ => return self.overflow(cells),
+                _ => return cells.overflow(&self.budget),
             },
             (Read::Wrapper(one), Value::Bytes(bytes), _) => {
                 return match entry_of(bytes)? {
@@ -199,9 +197,7 @@ impl<'s> Input<'s> {
             }
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),
             (Read::Json(name), Value::Bytes(bytes), Store::Text(run)) => {
-                self.cell_json(name, bytes, &mut run.bytes, depth + 1)?;
-                cells.done_run();
-                return Ok(());
+                run.write(|out| self.cell_json(name, bytes, out, depth + 1))?;
             }
             _ => return Err(WRONG),
         }
@@ -220,14 +216,6 @@ impl<'s> Input<'s> {
         self.one(read, value, cells, 0)
     }
 
-    /// Adds a null cell for a value that its column cannot hold.
-    #[cold]
-    fn overflow(&self, cells: &mut Cells) -> Decoded {
-        self.budget.overflow();
-        cells.overflow();
-        Ok(())
-    }
-
     #[inline]
     fn scalar(&self, kind: Scalar, value: Value<'_>, cells: &mut Cells) -> Decoded {
         match (&mut cells.store, integer(kind, value), value) {
@@ -239,7 +227,7 @@ impl<'s> Input<'s> {
             (Store::I128(values), Some(number), _) => values.push(number),
             (Store::Bool(values), Some(number), _) => values.append(number != 0),
             (Store::F64(values), Some(number), _) if number as f64 as i128 == number => values.push(number as f64),
-            (Store::F64(_), Some(_), _) => return self.overflow(cells),
+            (Store::F64(_), Some(_), _) => return cells.overflow(&self.budget),
             (Store::F32(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => values.push(f32::from_bits(bits)),
             (Store::F64(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => {
                 values.push(f32::from_bits(bits).into())
@@ -247,22 +235,9 @@ impl<'s> Input<'s> {
             (Store::F64(values), _, Value::Fixed64(bits)) if kind == Scalar::Double => {
                 values.push(f64::from_bits(bits))
             }
-            (Store::Text(run), _, Value::Bytes(bytes)) if kind == Scalar::String => {
-                std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?;
-                run.bytes.extend_from_slice(bytes);
-                cells.done_run();
-                return Ok(());
-            }
-            (Store::Binary(run), _, Value::Bytes(bytes)) => {
-                run.bytes.extend_from_slice(bytes);
-                cells.done_run();
-                return Ok(());
-            }
-            (Store::Text(run), ..) => {
-                scalar_json(kind, value, &mut run.bytes, 0)?;
-                cells.done_run();
-                return Ok(());
-            }
+            (Store::Text(run), _, Value::Bytes(bytes)) if kind == Scalar::String => run.push(utf8(bytes)?.as_bytes()),
+            (Store::Binary(run), _, Value::Bytes(bytes)) => run.push(bytes),
+            (Store::Text(run), ..) => run.write(|out| scalar_json(kind, value, out, 0))?,
             _ => return Err(WRONG),
         }
         cells.done();

@@ -50,8 +50,8 @@ impl Input<'_> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let field =
             self.schema.fields(name, message).find(|field| field.number.unsigned_abs() == number).ok_or(MISFIT)?;
-        self.field_json(field, name, &sent(bytes)?.remove(&number).unwrap_or_default(), &mut run.bytes, depth)?;
-        cells.done_run();
+        run.write(|out| self.field_json(field, name, &sent(bytes)?.remove(&number).unwrap_or_default(), out, depth))?;
+        cells.done();
         Ok(())
     }
 
