@@ -15,7 +15,7 @@ use arrow_schema::{DataType, Fields, TimeUnit};
 use strandline_registry::Parsed;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, Value as Wire};
-use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
+use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema};
 
 use crate::avro::plan::Targets;
 use crate::avro::types::branches;
@@ -195,33 +195,18 @@ impl Plan {
         cells: &mut [Cells],
         lacks: &mut Vec<String>,
     ) -> Decoded<Plan> {
-        let find = |message: &Message, name: &str| {
-            message
-                .fields
-                .iter()
-                .find(|field| field.name == name)
-                .map(|field| (field.number.unsigned_abs(), field.kind.clone()))
+        fn find<'a>(message: &'a Message, name: &str) -> Option<&'a Field> {
+            message.fields.iter().find(|field| field.name == name)
+        }
+        let number = |message: &Message, name: &str| find(message, name).map(|field| field.number.unsigned_abs());
+        let inner = |field: &str| {
+            let kind = Some(&find(message, field)?.kind).filter(|kind| matches!(kind, FieldType::Named(_)))?;
+            if let (full, Found::Message(inner)) = schema.type_of(kind, name)? { Some((full, inner)) } else { None }
         };
-        let inner = |kind: &FieldType| match kind {
-            FieldType::Named(inner) => {
-                match (schema.resolve(inner, name), schema.resolve(inner, name).and_then(|n| schema.get(n))) {
-                    (Some(full), Some(Found::Message(message))) => Some((full, message)),
-                    _ => None,
-                }
-            }
-            _ => None,
-        };
-        let (after, kind) = find(message, "after").ok_or(NO_CHANGE)?;
-        let (operation, _) = find(message, OPERATION).ok_or(NO_CHANGE)?;
-        let (row_name, row) = inner(&kind).ok_or(NO_CHANGE)?;
-        let source = find(message, "source");
-        let time = source
-            .as_ref()
-            .and_then(|(_, kind)| inner(kind))
-            .and_then(|(_, source)| find(source, "ts_ms"))
-            .map_or(0, |(number, _)| number);
-        let source = source.map_or(0, |(number, _)| number);
-        let before = find(message, "before").map_or(0, |(number, _)| number);
+        let operation = number(message, OPERATION).ok_or(NO_CHANGE)?;
+        let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
+        let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
+        let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
         let own = Own::of(columns);
         let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, lacks)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })

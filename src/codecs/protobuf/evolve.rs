@@ -22,10 +22,8 @@ pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
 
 /// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
 pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
-    match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
-        FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope),
-        _ => None,
-    }
+    let kind = if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind };
+    schema.type_of(kind, scope).map(|(name, _)| name)
 }
 
 /// What new fields depend on, and what they need.

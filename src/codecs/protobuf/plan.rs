@@ -182,14 +182,12 @@ impl Plan {
 }
 
 fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) -> Decoded<Read> {
-    let name = match kind {
-        FieldType::Scalar(scalar) if takes(cells, *scalar) => return Ok(Read::Scalar(*scalar)),
-        FieldType::Scalar(_) | FieldType::Map(..) => return Err(MISFIT),
-        FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope).ok_or(MISFIT)?,
-    };
-    let (values, kind) = match schema.get(name).ok_or(MISFIT)? {
-        Found::Enum(of_values) => (of_values.values.iter(), cells.kind().clone()),
-        Found::Message(message) => {
+    if let FieldType::Scalar(scalar) = kind {
+        return takes(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
+    }
+    let (values, kind) = match schema.type_of(kind, scope).ok_or(MISFIT)? {
+        (_, Found::Enum(of_values)) => (of_values.values.iter(), cells.kind().clone()),
+        (name, Found::Message(message)) => {
             return match (special(name, message), cells.kind()) {
                 (Some(Special::Timestamp), DataType::Timestamp(unit, _))
                 | (Some(Special::Duration), DataType::Duration(unit)) => {

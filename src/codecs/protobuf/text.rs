@@ -118,11 +118,7 @@ impl Input<'_> {
         match kind {
             FieldType::Scalar(Scalar::String | Scalar::Bytes) => None,
             FieldType::Scalar(scalar) => Some(*scalar),
-            FieldType::Named(name) => match self.schema.get(self.schema.resolve(name, scope)?)? {
-                Found::Enum(_) => Some(Scalar::Int32),
-                Found::Message(_) => None,
-            },
-            FieldType::Map(..) | FieldType::Group(_) => None,
+            kind => matches!(self.schema.type_of(kind, scope)?, (_, Found::Enum(_))).then_some(Scalar::Int32),
         }
     }
 
@@ -151,19 +147,17 @@ impl Input<'_> {
     }
 
     fn json_value(&self, kind: &FieldType, scope: &str, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
-        let name = match kind {
-            FieldType::Scalar(kind) => return scalar_json(*kind, value, out, 1),
-            FieldType::Map(..) => return Err(WRONG),
-            FieldType::Named(name) | FieldType::Group(name) => self.schema.resolve(name, scope).ok_or(MISFIT)?,
-        };
-        match (self.schema.get(name), value) {
-            (Some(Found::Enum(of_values)), Value::Varint(number)) => {
+        if let FieldType::Scalar(kind) = kind {
+            return scalar_json(*kind, value, out, 1);
+        }
+        match (self.schema.type_of(kind, scope).ok_or(MISFIT)?, value) {
+            ((_, Found::Enum(of_values)), Value::Varint(number)) => {
                 match of_values.values.iter().find(|value| value.number == number as i32) {
                     Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
                     None => scalar_json(Scalar::Int32, value, out, 1),
                 }
             }
-            (_, Value::Bytes(bytes)) => self.json(name, bytes, out, depth + 1),
+            ((name, _), Value::Bytes(bytes)) => self.json(name, bytes, out, depth + 1),
             _ => Err(WRONG),
         }
     }

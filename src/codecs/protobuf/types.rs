@@ -55,23 +55,20 @@ fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, aro
         FieldType::Map(key, value) => {
             around.inside(2, |around| map(scalar_type(*key), kind_of(schema, value, scope, around)))
         }
-        FieldType::Named(name) | FieldType::Group(name) => {
-            let Some(name) = schema.resolve(name, scope) else { return DataType::Null };
-            match schema.get(name) {
-                Some(Found::Enum(_)) => names(),
-                Some(Found::Message(message)) => match special(name, message) {
-                    Some(Special::Timestamp) => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
-                    Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
-                    Some(Special::Wrapper(scalar)) => scalar_type(scalar),
-                    Some(Special::Json) => DataType::Utf8,
-                    None if schema.fields(name, message).next().is_none() => DataType::Boolean,
-                    None => around.column(name, message.fields.len(), |around| {
-                        DataType::Struct(fields_of(schema, name, message, around))
-                    }),
-                },
-                None => DataType::Null,
-            }
-        }
+        FieldType::Named(_) | FieldType::Group(_) => match schema.type_of(kind, scope) {
+            Some((_, Found::Enum(_))) => names(),
+            Some((name, Found::Message(message))) => match special(name, message) {
+                Some(Special::Timestamp) => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
+                Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
+                Some(Special::Wrapper(scalar)) => scalar_type(scalar),
+                Some(Special::Json) => DataType::Utf8,
+                None if schema.fields(name, message).next().is_none() => DataType::Boolean,
+                None => around.column(name, message.fields.len(), |around| {
+                    DataType::Struct(fields_of(schema, name, message, around))
+                }),
+            },
+            None => DataType::Null,
+        },
     }
 }
 

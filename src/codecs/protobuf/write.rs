@@ -182,12 +182,8 @@ fn compile_message(
         let (name, kind) = (column.name(), flat(column.data_type()));
         let field = schema.fields(scope, message).find(|field| field.name == *name);
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
-        let is_scalar = match &field.kind {
-            FieldType::Named(name) => {
-                matches!(schema.resolve(name, scope).and_then(|it| schema.get(it)), Some(Found::Enum(_)))
-            }
-            kind => matches!(kind, FieldType::Scalar(_)),
-        };
+        let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Enum(_))));
+        let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let (place, all) = (Place { schema, scope, field }, merged_part(all, Some(name), &kind));
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, &all) {
@@ -265,22 +261,19 @@ impl Place<'_> {
     fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<Write>, String> {
         use DataType::*;
         let Place { schema, scope, field } = *self;
-        let name = match kind {
-            FieldType::Scalar(scalar) => return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar))),
-            FieldType::Named(name) | FieldType::Group(name) => {
-                schema.resolve(name, scope).ok_or("its schema lacks a type")?
-            }
-            FieldType::Map(..) => return Ok(None),
-        };
+        if let FieldType::Scalar(scalar) = kind {
+            return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar)));
+        }
+        let (name, found) = schema.type_of(kind, scope).ok_or("its schema lacks a type")?;
         let is_group = matches!(field.kind, FieldType::Group(_))
             || !matches!(field.kind, FieldType::Map(..))
                 && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
-        Ok(match (schema.get(name), column) {
-            (Some(Found::Enum(constants)), Utf8 | LargeUtf8 | Utf8View) => {
+        Ok(match (found, column) {
+            (Found::Enum(constants), Utf8 | LargeUtf8 | Utf8View) => {
                 Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
             }
-            (Some(Found::Enum(_)), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
-            (Some(Found::Message(message)), _) => match (special(name, message), column) {
+            (Found::Enum(_), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
+            (Found::Message(message), _) => match (special(name, message), column) {
                 (Some(_), _) if is_group => None,
                 (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
                 (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
@@ -292,7 +285,6 @@ impl Place<'_> {
                 }
                 _ => None,
             },
-            _ => None,
         })
     }
 }

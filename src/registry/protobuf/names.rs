@@ -246,6 +246,13 @@ impl ProtoSchema {
         }
     }
 
+    /// Returns the message or enum that is the type of a field in `scope`, with its full name; `None` for a scalar or a map.
+    pub fn type_of(&self, kind: &FieldType, scope: &str) -> Option<(&str, Found<'_>)> {
+        let (FieldType::Named(name) | FieldType::Group(name)) = kind else { return None };
+        let name = self.resolve(name, scope)?;
+        Some((name, self.get(name)?))
+    }
+
     /// Returns the message at a path of indexes, outermost first, with its full name.
     pub fn message_at(&self, path: &[usize]) -> Option<(String, &Message)> {
         let file = self.file();
