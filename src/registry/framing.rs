@@ -15,7 +15,7 @@ use std::fmt;
 
 use crate::SchemaType;
 use crate::definition::guid;
-use crate::protobuf::wire::{Reader, Value, put_varint, unzigzag, zigzag};
+use crate::protobuf::wire::{Reader, Value, fields, put_varint, unzigzag, zigzag};
 
 /// The header that may have the id of a value's schema.
 pub const VALUE_HEADER: &[u8] = b"__value_schema_id";
@@ -103,14 +103,8 @@ impl<'a> Framed<'a> {
     /// Returns whether these are the indexes of a message, and a message with at least one field.
     fn is_message(self) -> bool {
         let Ok((_, data)) = self.message() else { return false };
-        let mut reader = Reader::new(data);
-        loop {
-            match reader.field() {
-                Ok(Some((_, Value::StartGroup | Value::EndGroup))) | Err(_) => return false,
-                Ok(Some(_)) => {}
-                Ok(None) => return !data.is_empty(),
-            }
-        }
+        let is_plain = |field| !matches!(field, Ok((_, Value::StartGroup | Value::EndGroup)) | Err(_));
+        !data.is_empty() && fields(data).all(is_plain)
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use strandline_registry::protobuf::wire::{Reader, Value as Field};
+use strandline_registry::protobuf::wire::{self, Value as Field};
 
 /// The temporality of a sum whose points are the changes since the last push.
 const DELTA: u64 = 1;
@@ -45,12 +45,12 @@ pub(super) struct Point<'a> {
 /// The bytes are not such a message. Some values may have been passed already.
 pub(super) fn read<'a>(bytes: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<Attributes<'a>, Malformed> {
     let mut client = Vec::new();
-    for resource_metrics in Message(bytes).submessages(1) {
-        for field in resource_metrics? {
+    for resource_metrics in submessages(bytes, 1) {
+        for field in fields(resource_metrics?) {
             match field? {
-                (1, Field::Bytes(resource)) => client = attributes(Message(resource), 1)?,
+                (1, Field::Bytes(resource)) => client = attributes(resource, 1)?,
                 (2, Field::Bytes(scope)) => {
-                    for metric in Message(scope).submessages(2) {
+                    for metric in submessages(scope, 2) {
                         read_metric(metric?, each)?;
                     }
                 }
@@ -61,27 +61,27 @@ pub(super) fn read<'a>(bytes: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Resu
     Ok(client)
 }
 
-fn read_metric<'a>(metric: Message<'a>, each: &mut dyn FnMut(Point<'a>)) -> Result<(), Malformed> {
+fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(Point<'a>)) -> Result<(), Malformed> {
     let (mut name, mut data) = ("", None);
-    for field in metric {
+    for field in fields(metric) {
         match field? {
             (1, Field::Bytes(text)) => name = utf8(text)?,
-            (number @ (5 | 7), Field::Bytes(points)) => data = Some((number == 7, Message(points))),
+            (number @ (5 | 7), Field::Bytes(points)) => data = Some((number == 7, points)),
             _ => {}
         }
     }
     let Some((is_sum, data)) = data else { return Ok(()) };
     let (mut is_delta, mut is_monotonic) = (false, false);
-    for field in data.clone() {
+    for field in fields(data) {
         match field? {
             (2, Field::Varint(temporality)) => is_delta = is_sum && temporality == DELTA,
             (3, Field::Varint(monotonic)) => is_monotonic = is_sum && monotonic != 0,
             _ => {}
         }
     }
-    for point in data.submessages(1) {
+    for point in submessages(data, 1) {
         let (point, mut value) = (point?, None);
-        for field in point.clone() {
+        for field in fields(point) {
             match field? {
                 (4, Field::Fixed64(bits)) => value = Some(f64::from_bits(bits)),
                 (6, Field::Fixed64(bits)) => value = Some(i64::from_le_bytes(bits.to_le_bytes()) as f64),
@@ -96,15 +96,15 @@ fn read_metric<'a>(metric: Message<'a>, each: &mut dyn FnMut(Point<'a>)) -> Resu
     Ok(())
 }
 
-fn attributes<'a>(message: Message<'a>, number: u32) -> Result<Attributes<'a>, Malformed> {
+fn attributes<'a>(message: &'a [u8], number: u32) -> Result<Attributes<'a>, Malformed> {
     let mut attributes = Vec::new();
-    for pair in message.submessages(number) {
+    for pair in submessages(message, number) {
         let (mut key, mut value) = ("", Cow::Borrowed(""));
-        for field in pair? {
+        for field in fields(pair?) {
             match field? {
                 (1, Field::Bytes(text)) => key = utf8(text)?,
                 (2, Field::Bytes(any)) => {
-                    for field in Message(any) {
+                    for field in fields(any) {
                         match field? {
                             (1, Field::Bytes(text)) => value = Cow::Borrowed(utf8(text)?),
                             (2, Field::Varint(flag)) => value = Cow::Owned((flag != 0).to_string()),
@@ -128,31 +128,18 @@ fn utf8(bytes: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(bytes).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
-/// The fields of a message that are left to read, each with its number.
-#[derive(Debug, Clone)]
-struct Message<'a>(&'a [u8]);
-
-impl<'a> Message<'a> {
-    /// Returns the fields with this number as messages.
-    fn submessages(self, number: u32) -> impl Iterator<Item = Result<Message<'a>, Malformed>> {
-        self.filter_map(move |field| match field {
-            Ok((found, Field::Bytes(bytes))) if found == number => Some(Ok(Message(bytes))),
-            Ok(_) => None,
-            Err(error) => Some(Err(error)),
-        })
-    }
+/// Returns the fields of a message, each with its number.
+fn fields(message: &[u8]) -> impl Iterator<Item = Result<(u32, Field<'_>), Malformed>> {
+    wire::fields(message).map(|field| field.map_err(Malformed))
 }
 
-impl<'a> Iterator for Message<'a> {
-    type Item = Result<(u32, Field<'a>), Malformed>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut reader = Reader::new(self.0);
-        let field = reader.field();
-        // Nothing can be found after an error.
-        self.0 = if field.is_ok() { reader.rest() } else { &[] };
-        field.map_err(Malformed).transpose()
-    }
+/// Returns the messages in the fields with this number.
+fn submessages(message: &[u8], number: u32) -> impl Iterator<Item = Result<&[u8], Malformed>> {
+    fields(message).filter_map(move |field| match field {
+        Ok((found, Field::Bytes(bytes))) if found == number => Some(Ok(bytes)),
+        Ok(_) => None,
+        Err(error) => Some(Err(error)),
+    })
 }
 
 #[cfg(test)]

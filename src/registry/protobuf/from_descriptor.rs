@@ -10,7 +10,7 @@ use super::file::{
 };
 use super::names::find_maps;
 use super::options::{self, Of};
-use super::wire::{Reader, Value};
+use super::wire::{self, Value};
 
 /// How deep messages may contain each other.
 const MAX_DEPTH: usize = 32;
@@ -25,15 +25,6 @@ impl ProtoFile {
 
 type Decoded<T> = Result<T, &'static str>;
 
-/// Calls `each` with all fields of a message.
-fn each<'a>(bytes: &'a [u8], mut each: impl FnMut(u32, Value<'a>) -> Decoded<()>) -> Decoded<()> {
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.field()? {
-        each(number, value)?;
-    }
-    Ok(())
-}
-
 fn text(bytes: &[u8]) -> Decoded<String> {
     String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8")
 }
@@ -47,8 +38,8 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
     let mut file = ProtoFile::default();
     let (mut public, mut weak, mut edition) = (Vec::new(), Vec::new(), 0);
     let mut messages = Vec::new();
-    each(bytes, |field, value| {
-        match (field, value) {
+    for field in wire::fields(bytes) {
+        match field? {
             (2, Value::Bytes(bytes)) => file.package = text(bytes)?,
             (3, Value::Bytes(bytes)) => file.imports.push(Import { path: text(bytes)?, kind: None }),
             (4, Value::Bytes(bytes)) => messages.push(bytes),
@@ -62,8 +53,7 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
             (14, Value::Varint(number)) => edition = number,
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     if edition > 0 {
         let name = EDITIONS.iter().find(|(_, number)| *number == edition).map_or("2023", |(name, _)| name);
         file.syntax = Syntax::Edition(name.to_owned());
@@ -94,8 +84,8 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
         return Err("messages contain each other too deep");
     }
     let (mut message, mut fields) = (Message::default(), Vec::new());
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
+    for field in wire::fields(bytes) {
+        let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
             1 => message.name = text(bytes)?,
             2 => fields.push(decode_field(bytes)?),
@@ -106,20 +96,18 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             7 => message.options = options::decode(bytes, Of::Message)?,
             8 => {
                 let mut oneof = Oneof::default();
-                each(bytes, |field, value| {
-                    if let (1, Value::Bytes(bytes)) = (field, value) {
+                for field in wire::fields(bytes) {
+                    if let (1, Value::Bytes(bytes)) = field? {
                         oneof.name = text(bytes)?;
                     }
-                    Ok(())
-                })?;
+                }
                 message.oneofs.push(oneof);
             }
             9 => message.reserved.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
             10 => message.reserved_names.push(text(bytes)?),
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     for RawField { mut field, is_own_oneof, .. } in fields {
         if is_own_oneof {
             field.oneof = None;
@@ -154,14 +142,13 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
 
 fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
     let mut range = (0, 0);
-    each(bytes, |field, value| {
-        match (field, value) {
+    for field in wire::fields(bytes) {
+        match field? {
             (1, Value::Varint(start)) => range.0 = number(start),
             (2, Value::Varint(end)) => range.1 = number(end),
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     Ok(range)
 }
 
@@ -181,8 +168,8 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
         is_own_oneof: false,
     };
     let mut own = Vec::new();
-    each(bytes, |field, value| {
-        match (field, value) {
+    for field in wire::fields(bytes) {
+        match field? {
             (1, Value::Bytes(bytes)) => raw.field.name = text(bytes)?,
             (2, Value::Bytes(bytes)) => raw.extendee = text(bytes)?,
             (3, Value::Varint(value)) => raw.field.number = number(value),
@@ -202,8 +189,7 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
             (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     raw.field.kind = match code {
         GROUP => FieldType::Group(type_name.rsplit('.').next().unwrap_or_default().to_owned()),
         MESSAGE | ENUM => FieldType::Named(type_name),
@@ -235,21 +221,20 @@ fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
 
 fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
     let mut of_values = Enum::default();
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
+    for field in wire::fields(bytes) {
+        let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
             1 => of_values.name = text(bytes)?,
             2 => {
                 let mut one = EnumValue::default();
-                each(bytes, |field, value| {
-                    match (field, value) {
+                for field in wire::fields(bytes) {
+                    match field? {
                         (1, Value::Bytes(bytes)) => one.name = text(bytes)?,
                         (2, Value::Varint(value)) => one.number = number(value),
                         (3, Value::Bytes(bytes)) => one.options = options::decode(bytes, Of::EnumValue)?,
                         _ => {}
                     }
-                    Ok(())
-                })?;
+                }
                 of_values.values.push(one);
             }
             3 => of_values.options = options::decode(bytes, Of::Enum)?,
@@ -257,21 +242,20 @@ fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
             5 => of_values.reserved_names.push(text(bytes)?),
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     Ok(of_values)
 }
 
 fn decode_service(bytes: &[u8]) -> Decoded<Service> {
     let mut service = Service::default();
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
+    for field in wire::fields(bytes) {
+        let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
             1 => service.name = text(bytes)?,
             2 => {
                 let mut method = Method::default();
-                each(bytes, |field, value| {
-                    match (field, value) {
+                for field in wire::fields(bytes) {
+                    match field? {
                         (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
                         (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
                         (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
@@ -280,14 +264,12 @@ fn decode_service(bytes: &[u8]) -> Decoded<Service> {
                         (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
                         _ => {}
                     }
-                    Ok(())
-                })?;
+                }
                 service.methods.push(method);
             }
             3 => service.options = options::decode(bytes, Of::Service)?,
             _ => {}
         }
-        Ok(())
-    })?;
+    }
     Ok(service)
 }

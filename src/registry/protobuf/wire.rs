@@ -80,9 +80,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.varint()?).ok()?;
-        let (bytes, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest;
-        Some(bytes)
+        self.slice(length)
     }
 
     /// Returns this number of bytes.
@@ -120,6 +118,12 @@ impl<'a> Reader<'a> {
             }
         }
     }
+}
+
+/// Returns the fields of a message with their numbers. An error is the last item.
+pub fn fields(bytes: &[u8]) -> impl Iterator<Item = Result<(u32, Value<'_>), &'static str>> {
+    let mut reader = Reader::new(bytes);
+    std::iter::from_fn(move || reader.field().inspect_err(|_| reader.rest = &[]).transpose())
 }
 
 /// Returns the number that was encoded by [`zigzag`].
