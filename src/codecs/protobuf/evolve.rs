@@ -140,8 +140,7 @@ fn add_fields(
         while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
             number = last.checked_add(1).ok_or("its message has no free field number")?;
         }
-        let (name, doc) = ((*name).to_owned(), String::new());
-        message.fields.push(Field { name, number, label, kind, oneof: None, doc, options });
+        message.fields.push(Field { options, ..Field::new(name, number, label, kind) });
     }
     Ok(())
 }

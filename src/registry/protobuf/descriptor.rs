@@ -125,19 +125,10 @@ impl Writer<'_> {
     }
 
     fn map_entry(&self, field: &Field, key: Scalar, value: &FieldType, scope: &str) -> Vec<u8> {
-        let entry = |name: &str, number, kind: FieldType| Field {
-            name: name.to_owned(),
-            number,
-            label: None,
-            kind,
-            oneof: None,
-            doc: String::new(),
-            options: Vec::new(),
-        };
         let mut out = Vec::new();
         put_bytes(&mut out, 1, entry_name(&field.name).as_bytes());
-        put_bytes(&mut out, 2, &self.field(&entry("key", 1, FieldType::Scalar(key)), scope, None, None));
-        put_bytes(&mut out, 2, &self.field(&entry("value", 2, value.clone()), scope, None, None));
+        put_bytes(&mut out, 2, &self.field(&Field::new("key", 1, None, FieldType::Scalar(key)), scope, None, None));
+        put_bytes(&mut out, 2, &self.field(&Field::new("value", 2, None, value.clone()), scope, None, None));
         put_bytes(&mut out, 7, &[7 << 3, 1]);
         out
     }
@@ -225,11 +216,7 @@ impl Writer<'_> {
 
 /// Returns the name of the message that a map's entries have.
 pub(super) fn entry_name(field: &str) -> String {
-    let words = field.split('_').map(|word| {
-        let mut letters = word.chars();
-        letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
-    });
-    words.collect::<String>() + "Entry"
+    json_name(&format!("_{field}")) + "Entry"
 }
 
 fn range(start: i32, end: i32) -> Vec<u8> {

@@ -292,6 +292,11 @@ impl Message {
 }
 
 impl Field {
+    /// Creates a field outside of any `oneof`, without a comment or options.
+    pub fn new(name: &str, number: i32, label: Option<Label>, kind: FieldType) -> Field {
+        Field { name: name.to_owned(), number, label, kind, oneof: None, doc: String::new(), options: Vec::new() }
+    }
+
     /// Returns whether it has any number of values; a map does not count.
     pub fn is_repeated(&self) -> bool {
         self.label == Some(Label::Repeated)

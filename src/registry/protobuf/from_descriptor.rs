@@ -154,19 +154,8 @@ fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
 
 fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
     let (mut code, mut type_name) = (0, String::new());
-    let mut raw = RawField {
-        field: Field {
-            name: String::new(),
-            number: 0,
-            label: Some(Label::Optional),
-            kind: FieldType::Scalar(Scalar::Int32),
-            oneof: None,
-            doc: String::new(),
-            options: Vec::new(),
-        },
-        extendee: String::new(),
-        is_own_oneof: false,
-    };
+    let field = Field::new("", 0, Some(Label::Optional), FieldType::Scalar(Scalar::Int32));
+    let mut raw = RawField { field, extendee: String::new(), is_own_oneof: false };
     let mut own = Vec::new();
     for field in wire::fields(bytes) {
         match field? {

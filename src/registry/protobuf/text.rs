@@ -258,10 +258,7 @@ impl Writer {
         self.reserved(&of_values.reserved, &of_values.reserved_names, (i32::MAX, "max"))?;
         for value in &of_values.values {
             self.doc(&value.doc)?;
-            let options: Vec<String> =
-                value.options.iter().map(|option| format!("{} = {}", option.name, option.value)).collect();
-            let options = if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) };
-            writeln!(self.line(), "{} = {}{options};", value.name, value.number)?;
+            writeln!(self.line(), "{} = {}{};", value.name, value.number, inline(&value.options))?;
         }
         self.close()
     }
