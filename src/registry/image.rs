@@ -233,18 +233,12 @@ impl Image {
         found.into_iter().filter(|_| differ).map(|(subject, _)| subject).collect()
     }
 
-    /// Returns a schema with its id, parsed. An id means that of the default context, if it has one.
+    /// Returns a schema with its id, parsed, from the context in which this subject has it. Otherwise an id means that of
+    /// the default context, if it has one.
     ///
     /// # Errors
-    /// 40403 if there is no such schema, 42201 if it cannot be parsed.
-    pub fn schema(&self, key: &SchemaKey) -> Result<(i32, Arc<Parsed>), Problem> {
-        self.schema_of(key, "")
-    }
-
-    /// Returns a schema like [`Image::schema`], from the context in which this subject has it.
-    ///
-    /// # Errors
-    /// The errors of [`Image::schema`]; 42201 if the subject has other schemas with this id in several contexts.
+    /// 40403 if there is no such schema; 42201 if it cannot be parsed, or if the subject has other schemas with this id in
+    /// several contexts.
     pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<Parsed>), Problem> {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
@@ -265,7 +259,7 @@ impl Image {
         parsed.map(|parsed| (id, parsed)).map_err(|problem| Problem::new(42201, format!("{key}: {problem}")))
     }
 
-    /// Returns the latest version of a subject like [`Image::schema`]; `None` if there is none.
+    /// Returns the latest version of a subject like [`Image::schema_of`]; `None` if there is none.
     pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<Parsed>), Problem>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live(&subject).next_back()?;

@@ -123,22 +123,9 @@ impl RegistryClient {
         &self.settings
     }
 
-    /// Returns a schema that was requested before.
-    pub fn known(&self, key: &SchemaKey) -> Option<Registered> {
-        self.known_of(key, "")
-    }
-
     /// Returns a schema that was requested before for this subject.
     pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<Registered> {
         self.known.lock().get(subject)?.get(key).cloned()
-    }
-
-    /// Returns the schema with this id.
-    ///
-    /// # Errors
-    /// [`RegistryError`]
-    pub async fn schema(&self, key: &SchemaKey) -> Result<Registered> {
-        self.schema_of(key, "").await
     }
 
     /// Returns the schema with this id, from the context in which this subject has it. The subject need not exist.
@@ -178,19 +165,6 @@ impl RegistryClient {
             self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }
         Ok(registered)
-    }
-
-    /// Returns the schemas of all versions of a subject, the oldest first; none if there is no such subject.
-    ///
-    /// # Errors
-    /// [`RegistryError`]
-    pub async fn versions(&self, subject: &str) -> Result<Vec<Registered>> {
-        let mut versions = Vec::new();
-        for number in self.version_numbers(subject).await? {
-            let (id, _) = self.version(subject, number).await?;
-            versions.push(self.requested(&SchemaKey::Id(id), subject, true).await?);
-        }
-        Ok(versions)
     }
 
     /// Returns each usable schema that a subject has had, also in soft-deleted versions: its records may have any of them.
