@@ -109,6 +109,14 @@ impl Definition {
         }
     }
 
+    /// Returns the same definition with the parts that [`Definition::describe`] adds to an answer or a record.
+    pub(super) fn described_by(self, object: &Value) -> Definition {
+        let references =
+            object["references"].as_array().into_iter().flatten().filter_map(Reference::from_json).collect();
+        let extra = |key: &str| object.get(key).filter(|extra| !extra.is_null()).cloned();
+        Definition { references, metadata: extra("metadata"), rule_set: extra("ruleSet"), ..self }
+    }
+
     /// Returns whether the text is a Protobuf descriptor in base64.
     pub fn is_descriptor(&self) -> bool {
         self.kind == SchemaType::Protobuf && protobuf::ProtoFile::from_base64(&self.text).is_some()

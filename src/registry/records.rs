@@ -12,7 +12,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::definition::{Definition, Reference, SchemaType};
+use super::definition::{Definition, SchemaType};
 
 /// A record.
 #[derive(Debug, Clone)]
@@ -154,17 +154,10 @@ impl StoredSchema {
             None => SchemaType::Avro,
             Some(name) => SchemaType::named(name).ok_or_else(|| format!("its schema type is {name:?}"))?,
         };
-        let references = value.get("references").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-        let extra = |key: &str| value.get(key).filter(|extra| !extra.is_null()).cloned();
         let id = value.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
         Ok(StoredSchema {
             id: id.ok_or("it has no id")?,
-            definition: Definition {
-                references: references.iter().filter_map(Reference::from_json).collect(),
-                metadata: extra("metadata"),
-                rule_set: extra("ruleSet"),
-                ..Definition::new(kind, text("schema").ok_or("it has no schema")?)
-            },
+            definition: Definition::new(kind, text("schema").ok_or("it has no schema")?).described_by(value),
             is_deleted: value.get("deleted").and_then(Value::as_bool).unwrap_or(false),
         })
     }

@@ -323,13 +323,5 @@ fn read(answer: &Value) -> Result<Definition> {
     let kind = text("schemaType").map_or(Some(SchemaType::Avro), SchemaType::named);
     let kind = kind.ok_or_else(|| RegistryError::Schema(format!("a schema has the type {}", answer["schemaType"])))?;
     let schema = text("schema").ok_or_else(|| RegistryError::Unreachable("an answer has no schema".to_owned()))?;
-    let references = answer.get("references").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let references = references.iter().filter_map(Reference::from_json).collect();
-    let extra = |key: &str| answer.get(key).filter(|value| !value.is_null()).cloned();
-    Ok(Definition {
-        references,
-        metadata: extra("metadata"),
-        rule_set: extra("ruleSet"),
-        ..Definition::new(kind, schema)
-    })
+    Ok(Definition::new(kind, schema).described_by(answer))
 }
