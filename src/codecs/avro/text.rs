@@ -3,6 +3,7 @@
 //! If two branches of a union look the same in JSON, their values are within an object with the name of the branch, as in
 //! Avro's own JSON: `{"shop.Placed":{"item":"lamp"}}`.
 
+use strandline_json::raw::put_name;
 use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
@@ -42,8 +43,7 @@ impl Input<'_, '_> {
         let (_, name) = branch_names(schema.kind(id));
         self.budget.grow(name.len() + STEP)?;
         out.push(b'{');
-        text(&name, out, 1);
-        out.push(b':');
+        put_name(out, &name);
         self.json(id, out, depth.max(1))?;
         out.push(b'}');
         Ok(())
@@ -108,24 +108,17 @@ impl Input<'_, '_> {
             }
             Kind::Map(values) => {
                 out.push(b'{');
-                let mut lead: &[u8] = b"";
                 self.blocks(0, |input| {
-                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
-                    text(std::str::from_utf8(input.run()?).map_err(|_| "a key is not UTF-8")?, out, 1);
-                    out.push(b':');
+                    put_name(out, str::from_utf8(input.run()?).map_err(|_| "a key is not UTF-8")?);
                     input.json(*values, out, depth + 1)
                 })?;
                 out.push(b'}');
             }
             Kind::Record(record) => {
                 out.push(b'{');
-                for (index, field) in record.fields.iter().enumerate() {
-                    if index > 0 {
-                        out.push(b',');
-                    }
+                for field in &record.fields {
                     self.budget.grow(field.name.len() + STEP)?;
-                    text(&field.name, out, 1);
-                    out.push(b':');
+                    put_name(out, &field.name);
                     self.json(field.schema, out, depth + 1)?;
                 }
                 out.push(b'}');

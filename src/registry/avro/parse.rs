@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
+use strandline_json::Reader;
 
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
 use crate::document::Document;
@@ -314,11 +315,7 @@ fn strict_json(text: &str) -> Vec<u8> {
             ([b'/', b'/', ..], _) => after(rest, b"\n").unwrap_or(rest.len()),
             ([b'/', b'*', ..], _) => after(rest, b"*/").unwrap_or(rest.len()),
             ([b'"', ..], _) => {
-                let mut end = 1;
-                while rest.get(end).is_some_and(|byte| *byte != b'"') {
-                    end += if rest[end] == b'\\' { 2 } else { 1 };
-                }
-                let end = rest.len().min(end + 1);
+                let end = Reader::new(rest).skip().map_or(rest.len(), <[u8]>::len);
                 out.extend_from_slice(&rest[..end]);
                 end
             }
