@@ -51,6 +51,12 @@ impl Uuid {
         }
     }
 
+    /// Returns the text form that is usual outside of Kafka: 8-4-4-4-12 hexadecimal digits.
+    pub fn hyphenated(&self) -> String {
+        let hex = format!("{:032x}", u128::from_be_bytes(self.0));
+        [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    }
+
     /// Returns whether this is the id that means "none".
     pub fn is_zero(&self) -> bool {
         *self == Uuid::ZERO

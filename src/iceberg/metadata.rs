@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
 
 use super::IcebergError;
 use super::fields::FieldColumns;
@@ -225,7 +225,7 @@ impl TableMetadata {
         let spec = by.spec(0);
         TableMetadata {
             format_version: 2,
-            table_uuid: hyphenated(uuid),
+            table_uuid: Uuid(uuid).hyphenated(),
             location,
             last_sequence_number: 0,
             last_updated_ms: now,
@@ -393,11 +393,6 @@ impl TableMetadata {
         self.schemas.retain(|schema| schema.id >= oldest.min(self.current_schema_id));
         removed
     }
-}
-
-fn hyphenated(uuid: [u8; 16]) -> String {
-    let hex = hex::encode(uuid);
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
 #[cfg(test)]

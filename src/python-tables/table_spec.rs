@@ -12,6 +12,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_arrow::TableOptions;
 use strandline_arrow::plan::{Made, Placed};
+use strandline_common::ids::Uuid;
 
 /// The batches of a table or stream.
 pub type Batches = Box<dyn RecordBatchReader + Send>;
@@ -92,9 +93,6 @@ impl TableSpec {
 
 /// Returns UUIDs as text.
 fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
-    let text = |bytes: &[u8]| {
-        let digits = format!("{:032x}", bytes.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)));
-        [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
-    };
-    Arc::new(uuids.iter().map(|uuid| uuid.map(text)).collect::<LargeStringArray>())
+    let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
+    Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }

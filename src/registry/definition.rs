@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use md5::{Digest, Md5};
 use serde_json::{Map, Value, json};
+use strandline_common::ids::Uuid;
 
 use super::avro::{self, AvroSchema};
 use super::difference::{Difference, Roles};
@@ -170,8 +171,7 @@ impl Definition {
 
 /// Returns a hash as a UUID.
 pub fn guid(hash: &[u8; 16]) -> String {
-    let hex = hex::encode(hash);
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+    Uuid(*hash).hyphenated()
 }
 
 /// Reads the bytes of a UUID.

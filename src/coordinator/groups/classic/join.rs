@@ -379,6 +379,5 @@ pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut Context<'_>)
 /// Returns a member id: its `group.instance.id` or `client.id`, followed by a random id in Java's format (8-4-4-4-12
 /// hexadecimal digits).
 pub(crate) fn member_id(name: &str, id: Uuid) -> String {
-    let hex = format!("{:032x}", u128::from_be_bytes(id.0));
-    format!("{name}-{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+    format!("{name}-{}", id.hyphenated())
 }
