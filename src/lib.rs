@@ -26,13 +26,13 @@
 //! | 2 | `store` | object stores by their URL: folders, S3, GCS, Azure | what is kept there |
 //! | 3 | `security` | TLS, and the SASL mechanisms as state machines for both sides | requests |
 //! | 3 | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads | async, sockets, messages |
-//! | 3 | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files | I/O, topics |
 //! | 3 | `test-features` | no code: one set of features for the tests of all crates | |
 //! | 4 | `connection` | one connection to one broker, for clients and between brokers | metadata, retries |
 //! | 4 | `registry` | schemas of values in Avro, JSON Schema and Protobuf; a registry of them as a state machine | I/O, topics |
 //! | 4 | `metadata` | the cluster image and the records that change it: a pure state machine | I/O |
 //! | 4 | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them | brokers |
 //! | 5 | `columns` | JSON values as Arrow columns, and back; the one join of two types | topics |
+//! | 5 | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files | I/O, topics |
 //! | 5 | `network` | what all clients of any Kafka cluster need: connections, metadata, offsets | logs, brokers |
 //! | 5 | `coordinator` | groups and transactions: pure state machines over their internal topics | sockets |
 //! | 5 | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller | handlers |

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use strandline_registry::protobuf::wire::{Reader, put_varint, unzigzag, zigzag};
+
 use super::IcebergError;
 
 /// The first bytes of a file.
@@ -19,12 +21,7 @@ pub(super) struct Encoder(Vec<u8>);
 
 impl Encoder {
     pub(super) fn long(&mut self, value: i64) {
-        let mut rest = ((value << 1) ^ (value >> 63)) as u64;
-        while rest >= 0x80 {
-            self.0.push(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        self.0.push(rest as u8);
+        put_varint(&mut self.0, zigzag(value));
     }
 
     pub(super) fn bytes(&mut self, value: &[u8]) {
@@ -87,7 +84,7 @@ pub(super) fn file(
 
 /// Reads values in Avro's binary encoding.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Decoder<'a>(&'a [u8]);
+pub(super) struct Decoder<'a>(Reader<'a>);
 
 type Result<T> = std::result::Result<T, IcebergError>;
 
@@ -97,21 +94,11 @@ fn short() -> IcebergError {
 
 impl<'a> Decoder<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length).ok_or_else(short)?;
-        self.0 = rest;
-        Ok(taken)
+        self.0.slice(length).ok_or_else(short)
     }
 
     pub(super) fn long(&mut self) -> Result<i64> {
-        let mut value = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.take(1)?[0];
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
-            }
-        }
-        Err(short())
+        self.0.varint().map(unzigzag).ok_or_else(short)
     }
 
     pub(super) fn int(&mut self) -> Result<i32> {
@@ -173,7 +160,7 @@ impl<'a> Opened<'a> {
     /// # Errors
     /// [`IcebergError::File`] if it is damaged, or compressed.
     pub(super) fn new(bytes: &'a [u8]) -> Result<Opened<'a>> {
-        let mut input = Decoder(bytes);
+        let mut input = Decoder(Reader::new(bytes));
         if input.take(MAGIC.len())? != MAGIC {
             return Err(IcebergError::File("it is no Avro file".to_owned()));
         }
@@ -184,7 +171,7 @@ impl<'a> Opened<'a> {
         }
         let mark = input.take(16)?;
         let mut blocks = Vec::new();
-        while !input.0.is_empty() {
+        while !input.0.rest().is_empty() {
             blocks.push((input.long()?, input.bytes()?));
             if input.take(16)? != mark {
                 return Err(short());
@@ -200,7 +187,7 @@ impl<'a> Opened<'a> {
     pub(super) fn records<T>(&self, mut read: impl FnMut(&mut Decoder<'a>) -> Result<T>) -> Result<Vec<T>> {
         let mut records = Vec::new();
         for (count, block) in &self.blocks {
-            let mut input = Decoder(block);
+            let mut input = Decoder(Reader::new(block));
             for _ in 0..*count {
                 records.push(read(&mut input)?);
             }
