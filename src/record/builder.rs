@@ -281,7 +281,7 @@ fn push_bytes(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
 }
 
 #[inline]
-fn push_varint(buffer: &mut Vec<u8>, value: i32) {
+pub(crate) fn push_varint(buffer: &mut Vec<u8>, value: i32) {
     // -64 to 63 take one byte. Nearly all header lengths and counts are in this range.
     if (-64..64).contains(&value) {
         buffer.push(((value << 1) ^ (value >> 31)) as u8);

@@ -11,6 +11,7 @@ use super::batch::{
     ATTRIBUTES_AT, BASE_TIMESTAMP_AT, Batch, CODEC_BITS, COUNT_AT, DELETE_HORIZON_BIT, HEADER_LEN, LENGTH_AT,
     LOG_OVERHEAD, MAX_TIMESTAMP_AT, TimestampType, put, seal,
 };
+use super::builder::push_varint;
 use super::compression::Compression;
 use super::error::BatchError;
 use super::records::{Headers, RecordView};
@@ -140,10 +141,10 @@ fn write_record(out: &mut Vec<u8>, record: &RecordView<'_>, base_offset: i64, ba
     at += write_varint(&mut head[at..], offset);
     out.extend_from_slice(&head[..at]);
     for bytes in [record.key, record.value] {
-        put_varint(out, bytes.map_or(-1, |bytes| bytes.len() as i32));
+        push_varint(out, bytes.map_or(-1, |bytes| bytes.len() as i32));
         out.extend_from_slice(bytes.unwrap_or(&[]));
     }
-    put_varint(out, count);
+    push_varint(out, count);
     out.extend_from_slice(headers);
 }
 
@@ -169,18 +170,12 @@ impl Content {
         let mut out = Vec::new();
         for (name, value) in &self.headers {
             for bytes in [Some(name), value.as_ref()] {
-                put_varint(&mut out, bytes.map_or(-1, |bytes| bytes.len() as i32));
+                push_varint(&mut out, bytes.map_or(-1, |bytes| bytes.len() as i32));
                 out.extend(bytes.into_iter().flatten());
             }
         }
         out
     }
-}
-
-fn put_varint(out: &mut Vec<u8>, value: i32) {
-    let mut bytes = [0; MAX_VARINT];
-    let len = write_varint(&mut bytes, value);
-    out.extend_from_slice(&bytes[..len]);
 }
 
 #[cfg(test)]
