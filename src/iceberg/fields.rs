@@ -63,32 +63,22 @@ impl Notes {
 }
 
 impl FieldColumns {
-    /// Reads them from the table's property.
-    pub fn parse(text: &str) -> FieldColumns {
-        FieldColumns { top: serde_json::from_str(text).unwrap_or_default(), notes: Notes::default() }
-    }
-
     /// Reads them with their notes from the table's properties.
     pub fn of(properties: &BTreeMap<String, String>) -> FieldColumns {
         let text = |name: &str| properties.get(name).map_or("", String::as_str);
         FieldColumns {
             notes: serde_json::from_str(text(NOTES)).unwrap_or_default(),
-            ..FieldColumns::parse(text(FIELDS))
+            top: serde_json::from_str(text(FIELDS)).unwrap_or_default(),
         }
     }
 
     /// Writes them with their notes to the table's properties.
     pub fn store(&self, properties: &mut BTreeMap<String, String>) {
-        properties.insert(FIELDS.to_owned(), self.to_text());
+        // A map with texts as keys can always be written.
+        properties.insert(FIELDS.to_owned(), serde_json::to_string(&self.top).unwrap_or_default());
         if self.notes != Notes::default() || properties.contains_key(NOTES) {
             properties.insert(NOTES.to_owned(), serde_json::to_string(&self.notes).unwrap_or_default());
         }
-    }
-
-    /// Returns them as the table's property.
-    pub fn to_text(&self) -> String {
-        // A map with texts as keys can always be written.
-        serde_json::to_string(&self.top).unwrap_or_default()
     }
 }
 

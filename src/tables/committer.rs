@@ -15,7 +15,7 @@ use arrow_schema::DataType;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::fields::FieldColumns;
-use strandline_iceberg::metadata::{FIELDS, Partitioning, TableMetadata};
+use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_iceberg::schema::{Field, Plain, Schema, Type};
 use tokio::runtime::Handle;
 
@@ -62,7 +62,7 @@ fn new_table(location: String, fields: &[(&str, DataType)], by: Partitioning, no
         columns.column(name, kind);
     }
     let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, by, now);
-    table.properties.insert(FIELDS.to_owned(), columns.fields.to_text());
+    columns.fields.store(&mut table.properties);
     table
 }
 

@@ -193,7 +193,9 @@ mod tests {
         ] {
             assert_eq!(column(&mut table, "delay", kind), expected);
         }
-        assert_eq!(FieldColumns::parse(&table.fields.to_text()), table.fields);
+        let mut properties = std::collections::BTreeMap::new();
+        table.fields.store(&mut properties);
+        assert_eq!(FieldColumns::of(&properties), table.fields);
     }
 
     #[test]
