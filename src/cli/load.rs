@@ -18,7 +18,7 @@ use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
 use strandline_config::Scope;
 use strandline_files::csv::Decimal;
-use strandline_files::{self as files, Csv, CsvOptions, Lines, Source, Utf8, text};
+use strandline_files::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -124,10 +124,11 @@ impl Load {
             }
             Format::Arrow => self.send_rows(arrow(file.into_file()?).map_err(|error| fail(error.to_string()))?),
             Format::Jsonl => {
-                let mut all = Lines::new(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                let mut all =
+                    lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
                 drop(all);
-                self.send_pairs(Box::new(Lines::new(
+                self.send_pairs(Box::new(lines::records(
                     Utf8::new(file.read()?, self.encoding),
                     self.key.as_deref(),
                     self.no_keep_key,

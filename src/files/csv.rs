@@ -13,7 +13,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
-use super::Pairs;
+use super::batches;
 pub use super::cells::Decimal;
 use super::cells::{Odd, Seen, Type, boolean, is_missing};
 use super::odd_rows::{OddRow, OddRows};
@@ -337,13 +337,23 @@ impl Csv {
     ///
     /// # Errors
     /// The errors of the source.
-    pub fn records<R: Read>(&self, source: R) -> Result<Records<'_, R>, String> {
+    pub fn records<R: Read>(&self, source: R) -> Result<impl Iterator<Item = Result<RecordBatch, ArrowError>>, String> {
         let mut rows = Rows::new(source, Some(self.separator))?;
         for _ in 0..self.above {
             rows.next()?;
         }
         rows.columns = self.columns.len();
-        Ok(Records { csv: self, rows, row: 0, ended: false })
+        let (mut row, mut json) = (0, Vec::new());
+        Ok(batches(move |pairs| {
+            let has_row = rows.next().map_err(ArrowError::CsvError)?;
+            if has_row && !self.skipped.contains(&row) {
+                self.write(&rows.record, &mut json);
+                let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
+                pairs.push(key, &String::from_utf8_lossy(&json));
+            }
+            row += 1;
+            Ok(has_row)
+        }))
     }
 
     /// Writes a row as a JSON object.
@@ -410,50 +420,6 @@ fn header<R: Read>(
         return Ok((names, above));
     }
     Err("it has no line with column names".to_owned())
-}
-
-/// The rows of a table as records.
-pub struct Records<'a, R> {
-    csv: &'a Csv,
-    rows: Rows<R>,
-    /// The index of the next row after the names.
-    row: u64,
-    ended: bool,
-}
-
-impl<R: Read> Iterator for Records<'_, R> {
-    type Item = Result<RecordBatch, ArrowError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let (mut pairs, mut json) = (Pairs::default(), Vec::new());
-        while !self.ended && !pairs.is_full() {
-            match self.rows.next() {
-                Ok(true) => {}
-                Ok(false) => {
-                    self.ended = true;
-                    break;
-                }
-                Err(error) => {
-                    self.ended = true;
-                    return Some(Err(ArrowError::CsvError(error)));
-                }
-            }
-            self.row += 1;
-            if self.csv.skipped.contains(&(self.row - 1)) {
-                continue;
-            }
-            self.csv.write(&self.rows.record, &mut json);
-            let key = self.csv.key.and_then(|key| self.rows.record.get(key)).filter(|key| !key.trim().is_empty());
-            pairs.push(key, &String::from_utf8_lossy(&json));
-        }
-        pairs.take()
-    }
-}
-
-impl<R> std::fmt::Debug for Records<'_, R> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Records").field("csv", self.csv).finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

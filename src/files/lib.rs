@@ -8,7 +8,7 @@
 //! | `cells` | recognising numbers and their decimal sign |
 //! | `padding` | removing blanks around quoted cells |
 //! | `odd_rows` | recognising units and totals, which are no records |
-//! | [`lines`], `values` | JSON objects, one per line or in one list: [`Lines`] |
+//! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
 //!
 //! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
 //! its last line is reported before the first record is sent. Ambiguous values are not guessed: they stay text, or an
@@ -25,12 +25,11 @@ mod values;
 
 use std::sync::Arc;
 
-use arrow_array::RecordBatch;
-use arrow_array::builder::LargeStringBuilder;
+use arrow_array::builder::{ArrayBuilder, LargeStringBuilder};
+use arrow_array::{Array, RecordBatch};
 use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 
 pub use self::csv::{Csv, CsvOptions};
-pub use self::lines::Lines;
 pub use self::packed::Source;
 pub use self::text::Utf8;
 
@@ -53,24 +52,31 @@ pub fn schema() -> SchemaRef {
 struct Pairs {
     keys: LargeStringBuilder,
     values: LargeStringBuilder,
-    rows: usize,
 }
 
 impl Pairs {
     fn push(&mut self, key: Option<&str>, value: &str) {
         self.keys.append_option(key);
         self.values.append_value(value);
-        self.rows += 1;
     }
+}
 
-    fn is_full(&self) -> bool {
-        self.rows >= ROWS
-    }
-
-    /// Returns the collected records; `None` if there are none.
-    fn take(&mut self) -> Option<Result<RecordBatch, ArrowError>> {
-        let rows = std::mem::take(&mut self.rows);
-        (rows > 0)
-            .then(|| RecordBatch::try_new(schema(), vec![Arc::new(self.keys.finish()), Arc::new(self.values.finish())]))
-    }
+/// Returns the records of a file in batches. `read` adds at most one record, and returns `false` at the end of the file. An
+/// error is the last item.
+fn batches(
+    mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError>,
+) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
+    let mut has_more = true;
+    std::iter::from_fn(move || {
+        let mut pairs = Pairs::default();
+        while has_more && pairs.values.len() < ROWS {
+            let read = read(&mut pairs);
+            has_more = matches!(read, Ok(true));
+            if let Err(error) = read {
+                return Some(Err(error));
+            }
+        }
+        let (keys, values) = (pairs.keys.finish(), pairs.values.finish());
+        (!values.is_empty()).then(|| RecordBatch::try_new(schema(), vec![Arc::new(keys), Arc::new(values)]))
+    })
 }
