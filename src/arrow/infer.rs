@@ -13,7 +13,7 @@ use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
-use super::schema::{Binary, Column, Decoding, Inferred, OnError, Shape};
+use super::schema::{Column, Inferred, OnError, Shape};
 use super::source::PartitionRange;
 
 impl Scan {
@@ -121,19 +121,9 @@ impl Scan {
     /// Infers the schema of the JSON values of these scans; fields with these names come first. If the scans are a sample,
     /// `rows` is the size of the whole table.
     fn infer(&self, scans: &[Scan], names: &[&str], rows: u64) -> Result<Schema, ScanError> {
-        let shape = Shape {
-            columns: vec![(Column::Value.name().to_owned(), Column::Value)],
-            json: None,
-            schemas: None,
-            key_schemas: None,
-            inferred: Inferred::No,
-            value: Decoding::Binary,
-            binary: Binary::View,
-            ..self.shape.clone()
-        };
         let mut inference = Inference::new(names.iter().copied());
         for scan in scans {
-            let mut reader = scan.with_shape(shape.clone())?.reader();
+            let mut reader = scan.with_shape(Shape::of(&[Column::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {
                 batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
             }
@@ -188,18 +178,7 @@ impl Scan {
     /// Looks at the records of this scan.
     pub(crate) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
         let shown = if form == Form::Key { Column::Key } else { Column::Value };
-        let shape = Shape {
-            columns: [shown, Column::Headers].map(|column| (column.name().to_owned(), column)).into(),
-            json: None,
-            schemas: None,
-            key_schemas: None,
-            inferred: Inferred::No,
-            key: Decoding::Binary,
-            value: Decoding::Binary,
-            binary: Binary::View,
-            ..self.shape().clone()
-        };
-        let mut reader = self.with_shape(shape)?.reader();
+        let mut reader = self.with_shape(Shape::of(&[shown, Column::Headers]))?.reader();
         while let Some(batch) = reader.next_batch()? {
             let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
             for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {

@@ -226,6 +226,14 @@ impl Default for Shape {
 }
 
 impl Shape {
+    /// Returns only these columns of the records, as bytes, without a copy.
+    pub fn of(columns: &[Column]) -> Shape {
+        Shape {
+            columns: columns.iter().map(|column| (column.name().to_owned(), *column)).collect(),
+            ..Shape::default()
+        }
+    }
+
     /// Selects columns. Each of `wanted` is a new name and a content: a column of the record, `value` for all fields of
     /// a JSON value, one of its fields, or `value.field` if a column of the record has the field's name. The default is
     /// all columns. A column of tombstones stays.

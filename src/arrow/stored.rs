@@ -24,8 +24,7 @@ const PARTITIONS: usize = 8;
 /// # Errors
 /// The errors of a scan.
 pub fn stored_schemas(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-    let columns = [Column::Key, Column::Value].map(|column| (column.name().to_owned(), column)).into();
-    let shape = Shape { columns, ..Shape::default() };
+    let shape = Shape::of(&[Column::Key, Column::Value]);
     let mut image = Image::default();
     let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {

@@ -440,8 +440,7 @@ impl NativeScan {
 
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
-        let columns = [Column::Partition, Column::Offset, Column::Timestamp].map(|it| (it.name().to_owned(), it));
-        self.reshaped(Shape { columns: columns.into(), ..Shape::default() })
+        self.reshaped(Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
     }
 
     /// The largest number of rows, if there is a limit.
