@@ -29,7 +29,7 @@ use super::source::SharedSource;
 use super::stored::newest_messages;
 use strandline_codecs::json_schema::write as json_schema;
 use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given};
-use strandline_columns::types::flat;
+use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
 /// The source of a record's key or value.
@@ -391,16 +391,8 @@ fn check_bytes(what: &str, field: &Field) -> Result<(), SendError> {
 }
 
 fn is_headers(kind: &DataType) -> bool {
-    let pairs = match kind {
-        DataType::List(item)
-        | DataType::LargeList(item)
-        | DataType::ListView(item)
-        | DataType::LargeListView(item)
-        | DataType::FixedSizeList(item, _)
-        | DataType::Map(item, _) => item.data_type(),
-        DataType::Null => return true,
-        _ => return false,
-    };
+    let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
+    let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
     let is_bytes =
         |field: &FieldRef| matches!(unpacking(field.data_type()), Some(Unpacking::Bytes(_) | Unpacking::Null));
     match (pairs, kind) {

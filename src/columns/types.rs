@@ -181,6 +181,20 @@ pub fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
     Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
 }
 
+/// Returns the type of a struct's field; null if there is none.
+pub fn field_of<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
+    let DataType::Struct(fields) = kind else { return &DataType::Null };
+    fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type())
+}
+
+/// Returns the type of a list's items or a map's values; null for another type.
+pub fn content_of(kind: &DataType) -> &DataType {
+    match kind {
+        DataType::List(item) => item.data_type(),
+        kind => pair_of(kind).map_or(&DataType::Null, |(_, value)| value),
+    }
+}
+
 /// Returns the type of a list.
 pub fn list(item: DataType) -> DataType {
     DataType::List(field("item", item))

@@ -17,7 +17,7 @@ use pyo3::exceptions::{PyImportError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use strandline_codecs::alone::distant_time;
-use strandline_columns::types::per_second;
+use strandline_columns::types::{field_of, pair_of, per_second};
 use strandline_json::Type;
 
 /// The day with number 0 in Python's calendar that Arrow counts from.
@@ -143,7 +143,8 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
             }
         } else if let Ok(fields) = value.cast::<PyDict>() {
             for (name, field) in fields {
-                let kind = name.extract::<String>().map_or(&DataType::Null, |name| member(kind, &name));
+                let named = name.extract::<String>().map_or(&DataType::Null, |name| field_of(kind, &name));
+                let kind = pair_of(kind).map_or(named, |(_, value)| value);
                 waiting.push((value.clone(), name, field, kind));
             }
         } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
@@ -154,15 +155,6 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
         }
     }
     whole.get_item(0)
-}
-
-/// Returns the type of a struct's field or a map's value; null if it is not known.
-fn member<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
-    match kind {
-        DataType::Struct(fields) => fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type()),
-        DataType::Map(entry, _) => member(entry.data_type(), "value"),
-        _ => &DataType::Null,
-    }
 }
 
 /// Returns pandas if a time in nanoseconds needs it. Warns if it is not installed.

@@ -1,8 +1,6 @@
 //! The type of one JSON value, and of a column for such values.
 
-use std::sync::Arc;
-
-use arrow_schema::{DataType, Field as ArrowField, Fields};
+use arrow_schema::{DataType, Fields};
 use strandline_columns::join::join_json;
 use strandline_iceberg::schema::{Field, Ids, Plain, Type};
 pub(super) use strandline_json::Type as Leaf;
@@ -102,6 +100,6 @@ impl Class {
     pub(super) fn to_arrow(self, fields: Fields) -> DataType {
         let leaf =
             if self.leaf == Leaf::Object { DataType::Struct(fields) } else { Type::Plain(self.plain()).to_arrow() };
-        (0..self.lists).fold(leaf, |item, _| DataType::List(Arc::new(ArrowField::new_list_field(item, true))))
+        (0..self.lists).fold(leaf, |item, _| DataType::new_list(item, true))
     }
 }

@@ -109,8 +109,7 @@ impl<'a> Compiler<'a> {
         let scaled = |own: i128, unit: i128| Write::Integer { is_long, units: (own, unit) };
         let (day, of) = (nanos(86_400, TimeUnit::Second), |unit: &TimeUnit| nanos(1, *unit));
         let is_number = column.is_integer() || column.is_floating();
-        let is_text = matches!(column, Utf8 | LargeUtf8 | Utf8View);
-        let is_binary = matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_));
+        let (is_text, is_binary) = (column.is_string(), column.is_binary());
         Ok(match (&known.kind, logical, &column) {
             (.., Union(kinds, _)) => self.kinds(id, kinds, all)?,
             (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),

@@ -9,8 +9,7 @@ use arrow_schema::{DataType, FieldRef, Fields};
 
 use crate::budget::OVERFLOW;
 use crate::decoded::Decoded;
-use strandline_columns::types::Path;
-use strandline_columns::types::pair_of;
+use strandline_columns::types::{Path, content_of, field_of};
 use strandline_json::raw;
 
 /// The columns with bytes in them, each with its index.
@@ -48,30 +47,12 @@ impl ByteColumns {
     }
 }
 
-fn is_bytes(kind: &DataType) -> bool {
-    matches!(kind, DataType::Binary | DataType::LargeBinary | DataType::BinaryView | DataType::FixedSizeBinary(_))
-}
-
-/// Returns the type of a struct's field; null if there is none.
-fn field_of<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
-    let DataType::Struct(fields) = kind else { return &DataType::Null };
-    fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type())
-}
-
-/// Returns the type of a list's items or a map's values; null for another type.
-fn content_of(kind: &DataType) -> &DataType {
-    match kind {
-        DataType::List(item) => item.data_type(),
-        kind => pair_of(kind).map_or(&DataType::Null, |(_, value)| value),
-    }
-}
-
 /// Returns whether a column has bytes in a place in which the type `own` has none.
 fn has_other_bytes(column: &DataType, own: &DataType) -> bool {
     match column {
         DataType::Struct(fields) => fields.iter().any(|it| has_other_bytes(it.data_type(), field_of(own, it.name()))),
         DataType::List(_) | DataType::Map(..) => has_other_bytes(content_of(column), content_of(own)),
-        column => is_bytes(column) && !is_bytes(own),
+        column => column.is_binary() && !own.is_binary(),
     }
 }
 
@@ -97,7 +78,7 @@ fn find_text(value: &[u8], column: &DataType, own: &DataType, path: &mut Path, f
             let values = raw::members(value).into_iter().flatten();
             values.for_each(|(_, value)| inner(1, value, content_of(column), content_of(own)));
         }
-        column if is_bytes(column) && !is_bytes(own) && value != b"null" && !found.contains(path) => {
+        column if column.is_binary() && !own.is_binary() && value != b"null" && !found.contains(path) => {
             found.push(path.clone());
         }
         _ => {}

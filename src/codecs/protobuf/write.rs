@@ -295,8 +295,8 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
     let column = flat(column);
     match scalar_type(scalar) {
         Boolean => column == Boolean,
-        Utf8 => matches!(column, Utf8 | LargeUtf8 | Utf8View),
-        Binary => matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_)),
+        Utf8 => column.is_string(),
+        Binary => column.is_binary(),
         _ => column.is_integer() || column.is_floating(),
     }
 }
