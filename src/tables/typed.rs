@@ -16,17 +16,6 @@ use strandline_iceberg::schema::{Field, Ids, Type};
 
 use super::fill::Columns;
 
-/// What a type does with further values.
-#[derive(Debug, PartialEq, Eq)]
-enum Merged {
-    /// It takes them.
-    Same,
-    /// It takes them in this form.
-    Wider(Type),
-    /// It cannot take them.
-    Other,
-}
-
 impl Columns {
     /// Returns the column for values of type `kind` in the field `name`, and changes the schema if there is none; `None`
     /// if all values are null.
@@ -38,15 +27,13 @@ impl Columns {
         let known = self.fields.top.entry(name.to_owned()).or_default();
         for id in known.iter().rev().copied().filter(|id| !notes.roles.contains_key(id)) {
             let Some(column) = schema.fields.iter_mut().find(|field| field.id == id) else { continue };
-            let mut ids = Ids { last: self.ids };
-            match merged(&column.kind, kind, notes, &mut ids) {
-                Merged::Same => return Some(id),
-                Merged::Wider(wider) => {
+            let (mut wider, mut ids) = (column.kind.clone(), Ids { last: self.ids });
+            if widen(&mut wider, kind, notes, &mut ids).is_some() {
+                if wider != column.kind {
                     (column.kind, self.ids) = (wider, ids.last);
                     notes.settle_names(schema, first_new);
-                    return Some(id);
                 }
-                Merged::Other => {}
+                return Some(id);
             }
         }
         let mut ids = Ids { last: first_new };
@@ -86,61 +73,42 @@ fn inner_without_nulls(field: Field, kind: &DataType) -> Field {
     Field { kind: without_nulls(field.kind, kind), ..field }
 }
 
-fn merged(known: &Type, kind: &DataType, notes: &Notes, ids: &mut Ids) -> Merged {
-    if is_null(kind) {
-        return Merged::Same;
-    }
-    match (known, kind) {
+/// Changes a type so that it holds the values of `kind` too. Returns `None` if it cannot: the type is then partly changed.
+fn widen(known: &mut Type, kind: &DataType, notes: &Notes, ids: &mut Ids) -> Option<()> {
+    match (&mut *known, kind) {
+        _ if is_null(kind) => {}
         (Type::Struct(fields), DataType::Struct(kinds)) => {
-            let (mut fields, mut is_wider) = (fields.clone(), false);
             for new in kinds.iter().filter(|new| !is_null(new.data_type())) {
-                match fields
-                    .iter_mut()
-                    .find(|field| notes.source(field) == new.name() && !notes.roles.contains_key(&field.id))
-                {
-                    Some(field) => match merged(&field.kind, new.data_type(), notes, ids) {
-                        Merged::Same => {}
-                        Merged::Wider(wider) => (field.kind, is_wider) = (wider, true),
-                        Merged::Other => return Merged::Other,
-                    },
+                let is_same =
+                    |field: &&mut Field| notes.source(field) == new.name() && !notes.roles.contains_key(&field.id);
+                match fields.iter_mut().find(is_same) {
+                    Some(field) => widen(&mut field.kind, new.data_type(), notes, ids)?,
                     None => {
                         let id = ids.take();
                         let kind = without_nulls(Type::of_arrow(new.data_type(), ids), new.data_type());
                         fields.push(Field { id, name: new.name().clone(), required: false, kind });
-                        is_wider = true;
                     }
                 }
             }
-            if is_wider { Merged::Wider(Type::Struct(fields)) } else { Merged::Same }
         }
-        (Type::List(item), DataType::List(new)) => match merged(&item.kind, new.data_type(), notes, ids) {
-            Merged::Wider(kind) => Merged::Wider(Type::List(Box::new(Field { kind, ..item.as_ref().clone() }))),
-            other => other,
-        },
+        (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), notes, ids)?,
         (Type::Map(key, value), DataType::Map(..)) => {
-            let Some((new_key, new_value)) = pair_of(kind) else { return Merged::Other };
-            if merged(&key.kind, new_key, notes, ids) != Merged::Same {
-                return Merged::Other;
-            }
-            match merged(&value.kind, new_value, notes, ids) {
-                Merged::Wider(kind) => {
-                    Merged::Wider(Type::Map(key.clone(), Box::new(Field { kind, ..value.as_ref().clone() })))
-                }
-                other => other,
-            }
+            let ((new_key, new_value), old_key) = (pair_of(kind)?, key.kind.clone());
+            // The keys must keep their type.
+            widen(&mut key.kind, new_key, notes, ids).filter(|()| key.kind == old_key)?;
+            widen(&mut value.kind, new_value, notes, ids)?;
         }
         (Type::Plain(_), kind) => {
             // Plain types need no ids.
             let new = Type::of_arrow(kind, &mut Ids { last: 0 });
             let (own, other) = (known.to_arrow(), new.to_arrow());
-            match join(&own, &other).filter(|_| may_promote(&own, &other)) {
-                Some(both) if both == own => Merged::Same,
-                Some(_) => Merged::Wider(new),
-                None => Merged::Other,
+            if join(&own, &other).filter(|_| may_promote(&own, &other))? != own {
+                *known = new;
             }
         }
-        _ => Merged::Other,
+        _ => return None,
     }
+    Some(())
 }
 
 /// Returns whether Iceberg lets a column change between two types: its data files stay as they are.
