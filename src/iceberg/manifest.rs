@@ -225,7 +225,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
     manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, limits));
     let fields = serde_json::to_value(&spec.fields).unwrap_or_default();
     let metadata = [
-        ("schema", Value::from(schema.clone()).to_string()),
+        ("schema", json!(schema).to_string()),
         ("schema-id", schema.id.to_string()),
         ("partition-spec", fields.to_string()),
         ("partition-spec-id", spec.spec_id.to_string()),

@@ -13,7 +13,7 @@ pub fn stage(name: &str, own: &TableMetadata) -> Value {
     json!({
         "name": name,
         "location": own.location,
-        "schema": Value::from(own.schema()),
+        "schema": own.schema(),
         "partition-spec": own.spec(),
         "stage-create": true,
         "properties": {"format-version": own.format_version.to_string()},
@@ -28,7 +28,7 @@ pub fn create(own: &TableMetadata, uuid: &str) -> Value {
         "updates": [
             {"action": "assign-uuid", "uuid": uuid},
             {"action": "upgrade-format-version", "format-version": own.format_version},
-            {"action": "add-schema", "schema": Value::from(own.schema()), "last-column-id": own.last_column_id},
+            {"action": "add-schema", "schema": own.schema(), "last-column-id": own.last_column_id},
             {"action": "set-current-schema", "schema-id": -1},
             {"action": "add-spec", "spec": own.spec()},
             {"action": "set-default-spec", "spec-id": -1},
@@ -97,7 +97,7 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
     let mut updates = Vec::new();
     let alike = |schema: Schema| Schema { id: 0, ..schema };
     if alike(own.schema()) != alike(copy.schema()) {
-        let schema = Value::from(own.schema());
+        let schema = own.schema();
         updates.push(json!({"action": "add-schema", "schema": schema, "last-column-id": own.last_column_id}));
         updates.push(json!({"action": "set-current-schema", "schema-id": -1}));
     }

@@ -9,13 +9,12 @@ use arrow_schema::{DataType, Field as ArrowField, Schema as ArrowSchema, SchemaR
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::IcebergError;
-
 /// The key of a field's id in Arrow's metadata; Parquet files get it from there.
 pub const FIELD_ID: &str = "PARQUET:field_id";
 
 /// A type.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Value", into = "Value")]
 pub enum Type {
     /// A type without parts, by its name in the specification, such as `long` or `decimal(20, 0)`.
     Plain(Plain),
@@ -59,7 +58,7 @@ pub enum Plain {
 }
 
 /// A column, or a part of one.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
     /// Its id in the table.
     pub id: i32,
@@ -68,14 +67,16 @@ pub struct Field {
     /// Whether it is never null.
     pub required: bool,
     /// Its type.
+    #[serde(rename = "type")]
     pub kind: Type,
 }
 
 /// The columns of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(try_from = "Value", into = "Value")]
+#[serde(tag = "type", rename = "struct")]
 pub struct Schema {
     /// The number of this version of the columns.
+    #[serde(rename = "schema-id", default)]
     pub id: i32,
     /// The columns.
     pub fields: Vec<Field>,
@@ -120,22 +121,6 @@ impl Plain {
 }
 
 impl Type {
-    fn to_json(&self) -> Value {
-        match self {
-            Type::Plain(plain) => plain.name().into(),
-            Type::Struct(fields) => {
-                json!({"type": "struct", "fields": fields.iter().map(Field::to_json).collect::<Vec<_>>()})
-            }
-            Type::List(item) => json!({
-                "type": "list", "element-id": item.id, "element-required": item.required, "element": item.kind.to_json(),
-            }),
-            Type::Map(key, value) => json!({
-                "type": "map", "key-id": key.id, "key": key.kind.to_json(), "value-id": value.id,
-                "value-required": value.required, "value": value.kind.to_json(),
-            }),
-        }
-    }
-
     fn from_json(value: &Value) -> Option<Type> {
         if let Some(text) = value.as_str() {
             return Plain::parse(text).map(Type::Plain);
@@ -146,7 +131,7 @@ impl Type {
         };
         let is_required = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or_default();
         match value.get("type")?.as_str()? {
-            "struct" => Some(Type::Struct(Field::all_from_json(value)?)),
+            "struct" => Some(Type::Struct(Vec::deserialize(value.get("fields")?).ok()?)),
             "list" => Some(Type::List(part("element", "element", is_required("element-required"))?)),
             "map" => Some(Type::Map(part("key", "key", true)?, part("value", "value", is_required("value-required"))?)),
             _ => None,
@@ -262,22 +247,6 @@ impl Field {
         Field { id, name: name.to_owned(), required, kind: Type::Plain(kind) }
     }
 
-    fn to_json(&self) -> Value {
-        json!({"id": self.id, "name": self.name, "required": self.required, "type": self.kind.to_json()})
-    }
-
-    fn all_from_json(value: &Value) -> Option<Vec<Field>> {
-        let field = |value: &Value| {
-            Some(Field {
-                id: i32::try_from(value.get("id")?.as_i64()?).ok()?,
-                name: value.get("name")?.as_str()?.to_owned(),
-                required: value.get("required")?.as_bool()?,
-                kind: Type::from_json(value.get("type")?)?,
-            })
-        };
-        value.get("fields")?.as_array()?.iter().map(field).collect()
-    }
-
     /// Returns the field in Arrow, with its id.
     pub fn to_arrow(&self) -> ArrowField {
         let id = HashMap::from([(FIELD_ID.to_owned(), self.id.to_string())]);
@@ -297,24 +266,34 @@ impl Schema {
     }
 }
 
-impl From<Schema> for Value {
-    fn from(schema: Schema) -> Value {
-        let mut object = Map::new();
-        object.insert("type".to_owned(), "struct".into());
-        object.insert("schema-id".to_owned(), schema.id.into());
-        object.insert("fields".to_owned(), schema.fields.iter().map(Field::to_json).collect::<Vec<_>>().into());
-        Value::Object(object)
+impl From<Type> for Value {
+    fn from(kind: Type) -> Value {
+        match kind {
+            Type::Plain(plain) => plain.name().into(),
+            Type::Struct(fields) => json!({"type": "struct", "fields": fields}),
+            Type::List(item) => json!({
+                "type": "list",
+                "element-id": item.id,
+                "element-required": item.required,
+                "element": item.kind,
+            }),
+            Type::Map(key, value) => json!({
+                "type": "map",
+                "key-id": key.id,
+                "key": key.kind,
+                "value-id": value.id,
+                "value-required": value.required,
+                "value": value.kind,
+            }),
+        }
     }
 }
 
-impl TryFrom<Value> for Schema {
-    type Error = IcebergError;
+impl TryFrom<Value> for Type {
+    type Error = &'static str;
 
-    fn try_from(value: Value) -> Result<Schema, IcebergError> {
-        let id = value.get("schema-id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-        let fields = Field::all_from_json(&value);
-        let wrong = || IcebergError::Metadata("a schema has a type that is not known here".to_owned());
-        Ok(Schema { id: id.unwrap_or_default(), fields: fields.ok_or_else(wrong)? })
+    fn try_from(value: Value) -> Result<Type, &'static str> {
+        Type::from_json(&value).ok_or("a schema has a type that is not known here")
     }
 }
 
@@ -342,14 +321,17 @@ mod tests {
             Field { id, name: format!("c{id}"), required: false, kind: Type::of_arrow(kind, &mut ids) }
         });
         let schema = Schema { id: 3, fields: fields.collect() };
-        let json = Value::from(schema.clone());
+        let json = json!(schema);
+        let start =
+            r#"{"type":"struct","schema-id":3,"fields":[{"id":1,"name":"c1","required":false,"type":"boolean"},"#;
+        assert!(json.to_string().starts_with(start), "{json}");
         assert_eq!(json["fields"][3]["type"]["element"]["fields"][1]["type"], "decimal(20, 0)");
-        assert_eq!(Schema::try_from(json).unwrap(), schema);
+        assert_eq!(Schema::deserialize(json).unwrap(), schema);
         let arrow = schema.to_arrow();
         assert_eq!(arrow.field(1).metadata()[FIELD_ID], "2");
         assert_eq!(arrow.field(2).data_type(), &kinds[2]);
         assert!(
-            Schema::try_from(json!({"fields": [{"id": 1, "name": "x", "required": true, "type": "cube"}]})).is_err()
+            Schema::deserialize(json!({"fields": [{"id": 1, "name": "x", "required": true, "type": "cube"}]})).is_err()
         );
     }
 }
