@@ -21,7 +21,7 @@ use parquet::schema::types::ColumnPath;
 use super::manifest::{ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
 use super::schema::{FIELD_ID, Plain, Schema, Type};
-use super::{IcebergError, RowLimits};
+use super::{IcebergError, RowLimits, Written};
 
 /// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
 const MAX_OPEN: usize = 16;
@@ -29,15 +29,6 @@ const MAX_OPEN: usize = 16;
 const MERGED_ROWS: usize = 1 << 16;
 /// The longest text in the statistics of a column.
 const LONGEST_BOUND: usize = 16;
-
-/// A written file without its URL.
-#[derive(Debug)]
-pub struct Written {
-    /// Its content.
-    pub bytes: Vec<u8>,
-    /// Its description.
-    pub file: DataFile,
-}
 
 /// Writes rows to files; see the module.
 #[derive(Debug)]

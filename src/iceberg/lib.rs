@@ -26,6 +26,15 @@ pub mod metadata;
 pub mod rest;
 pub mod schema;
 
+/// A written data file without its URL.
+#[derive(Debug)]
+pub struct Written {
+    /// Its content.
+    pub bytes: Vec<u8>,
+    /// Its description.
+    pub file: manifest::DataFile,
+}
+
 /// A selection of a table's rows.
 #[derive(Debug, Clone, Default)]
 pub struct RowLimits {

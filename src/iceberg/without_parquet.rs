@@ -7,19 +7,9 @@ use std::collections::BTreeMap;
 use arrow_array::ArrayRef;
 use bytes::Bytes;
 
-use super::IcebergError;
-use super::manifest::DataFile;
 use super::metadata::Partitioning;
 use super::schema::Schema;
-
-/// A written file without its URL.
-#[derive(Debug)]
-pub struct Written {
-    /// Its content.
-    pub bytes: Vec<u8>,
-    /// Its description.
-    pub file: DataFile,
-}
+use super::{IcebergError, Written};
 
 /// A writer that refuses all rows.
 #[derive(Debug)]
