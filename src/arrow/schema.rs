@@ -127,12 +127,7 @@ impl Decoding {
 
     /// Returns the number of bytes of a value; `None` if it varies.
     pub(super) fn width(self) -> Option<usize> {
-        match self {
-            Decoding::Binary | Decoding::Utf8 => None,
-            Decoding::Int16 => Some(2),
-            Decoding::Int32 | Decoding::Float32 => Some(4),
-            Decoding::Int64 | Decoding::Float64 => Some(8),
-        }
+        self.data_type(Binary::View).primitive_width()
     }
 
     fn data_type(self, binary: Binary) -> DataType {

@@ -96,7 +96,7 @@ fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
             "{what} is the text '{text}', which may be an offset or a time: write {what}={number} for the offset, or a \
              time such as '2013-01-31'"
         ))),
-        _ => Ok(units::millis(text).map(|millis| Position::Time(now.saturating_sub(millis.round() as i64)))),
+        _ => Ok(Position::ago(text, now)),
     }
 }
 
