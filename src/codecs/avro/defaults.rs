@@ -37,10 +37,7 @@ pub(crate) fn put_default(
             out.extend((number.as_f64().unwrap_or_default() as f32).to_le_bytes());
         }
         (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
-        (Kind::String, Value::String(text)) => {
-            long(out, text.len() as i64);
-            out.extend(text.as_bytes());
-        }
+        (Kind::String, Value::String(text)) => run(out, text.as_bytes()),
         (Kind::Enum(of_symbols), Value::String(text)) => {
             let index =
                 of_symbols.symbols.iter().position(|symbol| symbol == text).ok_or("its default is no symbol")?;

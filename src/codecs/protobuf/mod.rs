@@ -249,13 +249,9 @@ impl<'s> Input<'s> {
 pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(Value<'a>) -> Decoded) -> Decoded {
     let mut reader = Reader::new(packed);
     while !reader.rest().is_empty() {
-        let value = match scalar {
-            Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64 => {
-                reader.take().map(|bytes| Value::Fixed64(u64::from_le_bytes(bytes)))
-            }
-            Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32 => {
-                reader.take().map(|bytes| Value::Fixed32(u32::from_le_bytes(bytes)))
-            }
+        let value = match zero(scalar) {
+            Value::Fixed64(_) => reader.take().map(|bytes| Value::Fixed64(u64::from_le_bytes(bytes))),
+            Value::Fixed32(_) => reader.take().map(|bytes| Value::Fixed32(u32::from_le_bytes(bytes))),
             _ => reader.varint().map(Value::Varint),
         };
         each(value.ok_or("packed numbers are cut")?)?;
