@@ -16,8 +16,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::OnceLock;
 
-use arrow_array::RecordBatch;
-use arrow_schema::{DataType, Field, FieldRef, Schema};
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema};
 use futures_util::future::BoxFuture;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryClient;
@@ -279,6 +279,26 @@ impl TablePlan {
             Target::ByKey | Target::Column(_) => None,
         }
     }
+}
+
+/// Returns the batches with the further column `key`, which `convert` computes from the column at `index`. That column is
+/// left out unless it `stays`.
+pub fn with_key(
+    batches: impl RecordBatchReader,
+    (index, stays): (usize, bool),
+    key: Field,
+    convert: impl Fn(&ArrayRef) -> Result<ArrayRef, ArrowError>,
+) -> impl RecordBatchReader {
+    let schema = batches.schema();
+    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
+    let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();
+    let batches = batches.map(move |batch| {
+        let batch = batch?;
+        let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([convert(batch.column(index))?]);
+        // The plan uses only the schema of the reader, not the names in its batches.
+        RecordBatch::try_from_iter(columns.map(|column| ("", column)))
+    });
+    RecordBatchIterator::new(batches, Schema::new(fields).into())
 }
 
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column

@@ -7,12 +7,12 @@ use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_cast::cast;
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
-use strandline_arrow::plan::Made;
+use strandline_arrow::plan::{Made, with_key};
 use strandline_arrow::{TableOptions, TablePlan, TableSender};
 use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
@@ -184,40 +184,18 @@ impl Load {
         }
     }
 
-    /// Returns the batches with the key as text in an additional last column, and the name of that column.
-    fn keyed(
-        &self,
-        reader: Box<dyn RecordBatchReader>,
-    ) -> Result<(Box<dyn RecordBatchReader>, Option<String>), ArrowError> {
-        let Some(key) = &self.key else { return Ok((reader, None)) };
+    /// Sends the rows of a table. The key is sent as text, unless its column has bytes.
+    fn send_rows(&self, reader: Box<dyn RecordBatchReader>) -> Result<(), Failure> {
         let schema = reader.schema();
-        let index = schema.index_of(key)?;
+        let Some(key) = &self.key else { return self.send(&schema, Made::Null, Made::Rest, reader) };
+        let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let bytes = matches!(schema.field(index).data_type(), DataType::Binary | DataType::LargeBinary);
         let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
         // Column names do not contain a zero byte.
         let name = format!("{key}\0");
-        let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| !self.no_keep_key || *at != index).collect();
-        let fields = kept.iter().map(|at| schema.field(*at).clone());
-        let schema = Schema::new(fields.chain([Field::new(&name, kind.clone(), true)]).collect::<Vec<_>>());
-        let schema = std::sync::Arc::new(schema);
-        let with_key = {
-            let schema = schema.clone();
-            move |batch: Result<RecordBatch, ArrowError>| {
-                let batch = batch?;
-                let key: ArrayRef = cast(batch.column(index), &kind)?;
-                RecordBatch::try_new(
-                    schema.clone(),
-                    kept.iter().map(|at| batch.column(*at).clone()).chain([key]).collect(),
-                )
-            }
-        };
-        Ok((Box::new(RecordBatchIterator::new(reader.map(with_key), schema)), Some(name)))
-    }
-
-    fn send_rows(&self, reader: Box<dyn RecordBatchReader>) -> Result<(), Failure> {
-        let (batches, key) = self.keyed(reader).map_err(|error| format!("{}: {error}", self.file.display()))?;
-        let schema = batches.schema();
-        self.send(&schema, key.map_or(Made::Null, Made::Column), Made::Rest, batches)
+        let field = Field::new(&name, kind.clone(), true);
+        let batches = with_key(reader, (index, !self.no_keep_key), field, |keys| cast(keys, &kind));
+        self.send(&batches.schema(), Made::Column(name), Made::Rest, batches)
     }
 
     fn send_pairs(&self, batches: Batches<'_>) -> Result<(), Failure> {

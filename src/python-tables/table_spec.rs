@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
-use arrow_array::{
-    ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
-};
+use arrow_array::{ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatchReader};
 use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
-use arrow_schema::{ArrowError, DataType, Field, Schema};
+use arrow_schema::{DataType, Field};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_arrow::TableOptions;
-use strandline_arrow::plan::{Made, Placed};
+use strandline_arrow::plan::{Made, Placed, with_key};
 use strandline_common::ids::Uuid;
 
 /// The batches of a table or stream.
@@ -72,22 +70,13 @@ impl TableSpec {
             options.value = Made::Rest;
         }
         options.key = Made::Column(TEXT_KEY.to_owned());
-        let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
-        let mut fields: Vec<_> = kept.iter().map(|at| schema.fields()[*at].clone()).collect();
-        fields.push(Arc::new(Field::new(TEXT_KEY, DataType::LargeUtf8, true)));
-        let schema = Arc::new(Schema::new(fields));
-        let with_key = batches.map(move |batch| -> Result<RecordBatch, ArrowError> {
-            let batch = batch?;
-            let exactly = CastOptions { safe: false, ..CastOptions::default() };
-            let key = match batch.column(index).as_fixed_size_binary_opt().filter(|_| is_uuid) {
-                Some(uuids) => with_dashes(uuids),
-                None => cast_with_options(batch.column(index), &DataType::LargeUtf8, &exactly)?,
-            };
-            let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([key]);
-            // The plan uses only the schema of the reader, not the names in its batches.
-            RecordBatch::try_from_iter(columns.map(|column| ("", column)))
-        });
-        Ok((Box::new(RecordBatchIterator::new(with_key, schema)), options))
+        let exactly = CastOptions { safe: false, ..CastOptions::default() };
+        let as_text = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| is_uuid) {
+            Some(uuids) => Ok(with_dashes(uuids)),
+            None => cast_with_options(keys, &DataType::LargeUtf8, &exactly),
+        };
+        let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
+        Ok((Box::new(with_key(batches, (index, stays), key, as_text)), options))
     }
 }
 
