@@ -20,6 +20,7 @@ mod init;
 mod load;
 mod os;
 mod output;
+mod pandas_index;
 #[cfg_attr(not(feature = "parquet"), path = "parquet_absent.rs")]
 mod parquet;
 mod produce;

@@ -24,6 +24,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::escape::unescape;
 use super::output::{Output, counted};
+use super::pandas_index::with_index;
 use super::parquet;
 
 /// How long one step of sending may take.
@@ -116,13 +117,19 @@ impl Load {
         }
         match format {
             Format::Parquet if file.is_packed() => Err(fail("it is a packed Parquet file: unpack it first".to_owned())),
-            Format::Parquet => {
+            Format::Parquet | Format::Arrow => {
                 let file = file.into_file()?;
-                let read = || parquet::read(file.try_clone().map_err(|error| error.to_string())?);
-                read().map_err(fail)?.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(error.to_string()))?;
-                self.send_rows(read().map_err(fail)?)
+                let read = || {
+                    let file = file.try_clone().map_err(|error| error.to_string())?;
+                    if format == Format::Parquet {
+                        parquet::read(file)
+                    } else {
+                        arrow(file).map_err(|error| error.to_string())
+                    }
+                };
+                let rows: Result<usize, ArrowError> = read().map_err(fail)?.map(|batch| Ok(batch?.num_rows())).sum();
+                self.send_rows(with_index(read().map_err(fail)?, rows.map_err(|error| fail(error.to_string()))?))
             }
-            Format::Arrow => self.send_rows(arrow(file.into_file()?).map_err(|error| fail(error.to_string()))?),
             Format::Jsonl => {
                 let mut all =
                     lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
@@ -241,6 +248,7 @@ impl Load {
 /// Returns the record batches of a file in one of Arrow's formats.
 fn arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
     let mut magic = [0; 6];
+    file.rewind()?;
     let read = file.read(&mut magic)?;
     file.rewind()?;
     Ok(match &magic[..read] {

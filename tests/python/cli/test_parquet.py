@@ -2,6 +2,7 @@
 
 import datetime as dt
 import decimal
+import json
 import subprocess
 import sys
 import uuid
@@ -70,6 +71,25 @@ def test_a_file_is_loaded_as_pyarrow_reads_it(
         assert done.returncode == 0, done.stderr.decode()
     records = topic.to_pyarrow(columns=["key", "value"], value_format="text").to_pylist()
     assert records[: len(records) // 2] == records[len(records) // 2 :] != []
+
+
+@pytest.mark.parametrize("name", ["t.parquet", "t.feather"])
+def test_the_index_of_a_frame_is_loaded_as_pandas_reads_it(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, name: str
+) -> None:
+    def table(labels: range, name: str | None) -> pa.Table:
+        return pa.table(pd.DataFrame({"n": labels}, pd.RangeIndex(labels, name=name)))
+
+    # The first has several batches. The range of the last does not belong to its rows.
+    tables = [table(range(1001, 10_000), "id"), table(range(9, 1, -3), "id"), table(range(5, 7), None)]
+    tables += [table(range(2), "n"), table(range(5), "id")[2:]]
+    for one in tables:
+        with (pq.ParquetWriter if name == "t.parquet" else pa.ipc.new_file)(tmp_path / name, one.schema) as file:
+            file.write_table(one)
+        assert run(cluster, "load", topic.name, tmp_path / name).returncode == 0
+    frames = [frame.reset_index(drop=frame.index.name != "id") for frame in map(pa.Table.to_pandas, tables)]
+    loaded = [json.loads(value) for value in topic.to_polars()["value"]]
+    assert loaded == [row for frame in frames for row in frame.to_dict("records")]
 
 
 def test_a_damaged_row_group_sends_nothing(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:

@@ -1,0 +1,38 @@
+//! The index of a frame that pandas has saved. Evenly spaced integers are only in the file's metadata, not in a column.
+
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_schema::{DataType, Field, Schema};
+use serde_json::Value;
+
+/// Adds such an index as the last column, if it has a name. `rows` is the number of all rows.
+pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Box<dyn RecordBatchReader> {
+    let stored = batches.schema();
+    let Some((name, mut next, step)) = named_range(&stored, rows) else { return batches };
+    let index = Arc::new(Field::new(name, DataType::Int64, false));
+    let schema = Arc::new(Schema::new([&stored.fields()[..], &[index]].concat()));
+    let of_batches = schema.clone();
+    let batches = batches.map(move |batch| {
+        let (_, mut columns, count) = batch?.into_parts();
+        let labels = (0..count).map(|_| {
+            let label = next;
+            next = next.wrapping_add(step);
+            label
+        });
+        columns.push(Arc::new(Int64Array::from_iter_values(labels)) as ArrayRef);
+        RecordBatch::try_new(of_batches.clone(), columns)
+    });
+    Box::new(RecordBatchIterator::new(batches, schema))
+}
+
+/// Returns the name, the start and the step of the index. Like pandas, it ignores a range of another length than the table,
+/// because the metadata outlives a filter.
+fn named_range(schema: &Schema, rows: usize) -> Option<(String, i64, i64)> {
+    let metadata: Value = serde_json::from_str(schema.metadata().get("pandas")?).ok()?;
+    let range = &metadata["index_columns"][0];
+    let name = range["name"].as_str().filter(|name| schema.column_with_name(name).is_none())?;
+    let (start, stop, step) = (range["start"].as_i64()?, range["stop"].as_i64()?, range["step"].as_i64()?);
+    let fits = step != 0 && stop.abs_diff(start).div_ceil(step.unsigned_abs()) == rows as u64;
+    fits.then(|| (name.to_owned(), start, step))
+}
