@@ -14,11 +14,17 @@
 //! If no columns are named for the value, it has all the others, except the row numbers of pandas.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_array::cast::AsArray;
+use arrow_array::{
+    ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
+};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema};
 use futures_util::future::BoxFuture;
+use strandline_codecs::recast;
+use strandline_columns::encoder::is_uuid;
+use strandline_common::ids::Uuid;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryClient;
 
@@ -281,15 +287,14 @@ impl TablePlan {
     }
 }
 
-/// Returns the batches with the further column `key`, which `convert` computes from the column at `index`. That column is
-/// left out unless it `stays`.
-pub fn with_key(
-    batches: impl RecordBatchReader,
-    (index, stays): (usize, bool),
-    key: Field,
-    convert: impl Fn(&ArrayRef) -> Result<ArrayRef, ArrowError>,
-) -> impl RecordBatchReader {
+/// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `stays`.
+pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), key: Field) -> impl RecordBatchReader {
     let schema = batches.schema();
+    let (kind, has_uuids) = (key.data_type().clone(), is_uuid(schema.field(index)));
+    let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
+        Some(uuids) => Ok(with_dashes(uuids)),
+        None => recast(keys, &kind),
+    };
     let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
     let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();
     let batches = batches.map(move |batch| {
@@ -299,6 +304,12 @@ pub fn with_key(
         RecordBatch::try_from_iter(columns.map(|column| ("", column)))
     });
     RecordBatchIterator::new(batches, Schema::new(fields).into())
+}
+
+/// Returns UUIDs as text.
+fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
+    let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
+    Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }
 
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use arrow_array::{RecordBatch, RecordBatchReader};
-use arrow_cast::cast;
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
@@ -16,6 +15,8 @@ use strandline_arrow::plan::{Made, with_key};
 use strandline_arrow::{TableOptions, TablePlan, TableSender};
 use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
+use strandline_columns::encoder::is_uuid;
+use strandline_columns::types::flat;
 use strandline_config::Scope;
 use strandline_files::csv::Decimal;
 use strandline_files::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
@@ -196,12 +197,12 @@ impl Load {
         let schema = reader.schema();
         let Some(key) = &self.key else { return self.send(&schema, Made::Null, Made::Rest, reader) };
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
-        let bytes = matches!(schema.field(index).data_type(), DataType::Binary | DataType::LargeBinary);
+        let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
         let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
         // Column names do not contain a zero byte.
         let name = format!("{key}\0");
-        let field = Field::new(&name, kind.clone(), true);
-        let batches = with_key(reader, (index, !self.no_keep_key), field, |keys| cast(keys, &kind));
+        let field = Field::new(&name, kind, true);
+        let batches = with_key(reader, (index, !self.no_keep_key), field);
         self.send(&batches.schema(), Made::Column(name), Made::Rest, batches)
     }
 

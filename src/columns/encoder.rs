@@ -24,6 +24,11 @@ pub const JSON: &str = "arrow.json";
 /// The extension of a column of UUIDs.
 pub const UUID: &str = "arrow.uuid";
 
+/// Returns whether a column has UUIDs.
+pub fn is_uuid(field: &Field) -> bool {
+    *field.data_type() == DataType::FixedSizeBinary(16) && field.extension_type_name() == Some(UUID)
+}
+
 /// Whether a cell was written; otherwise the reason why not.
 pub type Written = Result<(), String>;
 

@@ -1,16 +1,13 @@
 //! How `send_table` uses the columns of a table, and keys as text.
 
-use std::sync::Arc;
-
-use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatchReader};
-use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
+use arrow_array::RecordBatchReader;
+use arrow_cast::can_cast_types;
 use arrow_schema::{DataType, Field};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_arrow::TableOptions;
 use strandline_arrow::plan::{Made, Placed, with_key};
-use strandline_common::ids::Uuid;
+use strandline_columns::encoder::is_uuid;
 
 /// The batches of a table or stream.
 pub type Batches = Box<dyn RecordBatchReader + Send>;
@@ -56,8 +53,7 @@ impl TableSpec {
         // The plan reports a missing column.
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
-        let is_uuid = *kind == DataType::FixedSizeBinary(16) && field.extension_type_name() == Some("arrow.uuid");
-        if kind.is_floating() || kind.is_nested() || !(is_uuid || can_cast_types(kind, &DataType::LargeUtf8)) {
+        if kind.is_floating() || kind.is_nested() || !(is_uuid(field) || can_cast_types(kind, &DataType::LargeUtf8)) {
             let sentence =
                 format!("key: column {name:?} is {kind}, which has no exact text: cast it to integers or text");
             return Err(PyValueError::new_err(sentence));
@@ -70,18 +66,7 @@ impl TableSpec {
             options.value = Made::Rest;
         }
         options.key = Made::Column(TEXT_KEY.to_owned());
-        let exactly = CastOptions { safe: false, ..CastOptions::default() };
-        let as_text = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| is_uuid) {
-            Some(uuids) => Ok(with_dashes(uuids)),
-            None => cast_with_options(keys, &DataType::LargeUtf8, &exactly),
-        };
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
-        Ok((Box::new(with_key(batches, (index, stays), key, as_text)), options))
+        Ok((Box::new(with_key(batches, (index, stays), key)), options))
     }
-}
-
-/// Returns UUIDs as text.
-fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
-    let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
-    Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }

@@ -92,6 +92,18 @@ def test_the_index_of_a_frame_is_loaded_as_pandas_reads_it(
     assert loaded == [row for frame in frames for row in frame.to_dict("records")]
 
 
+@pytest.mark.parametrize(
+    "kind", [pa.binary(16), pa.binary_view(), pa.dictionary(pa.int8(), pa.binary()), pa.uuid()], ids=str
+)
+def test_a_key_keeps_its_bytes_unless_it_is_a_uuid(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, kind: pa.DataType
+) -> None:
+    key = uuid.UUID(int=255)
+    pq.write_table(pa.table({"id": pa.array([key.bytes], kind)}), tmp_path / "t.parquet")
+    assert run(cluster, "load", topic.name, tmp_path / "t.parquet", "--key", "id").returncode == 0
+    assert topic.to_polars()["key"].to_list() == [str(key).encode() if kind == pa.uuid() else key.bytes]
+
+
 def test_a_damaged_row_group_sends_nothing(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     path = tmp_path / "t.parquet"
     pq.write_table(pa.table({"n": range(20_000)}), path, row_group_size=10_000, use_dictionary=False)
