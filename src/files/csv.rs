@@ -548,6 +548,15 @@ mod tests {
     }
 
     #[test]
+    fn a_row_with_an_unusual_id_is_a_record_in_each_line() {
+        for (id, line) in ["C536379", "INV-7", "a1"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line))) {
+            let mut rows = ["1,tea,2"; 5].map(str::to_owned);
+            rows[line] = format!("{id},cake,-1");
+            assert_eq!(values(&format!("invoice,item,count\n{}\n", rows.join("\n"))).len(), 5, "{id} in row {line}");
+        }
+    }
+
+    #[test]
     fn a_column_of_numbers_with_a_text_names_its_line() {
         let (records, notices) = read("id,house\n1,5\n2,7\n3,12a\n4,9\n5,n/a\n6,1\n", &CsvOptions::default()).unwrap();
         assert_eq!(records[2].1, r#"{"id":3,"house":"12a"}"#);

@@ -55,9 +55,11 @@ impl OddRows {
     pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Vec<(OddRow, usize)> {
         let OddRows { first, last } = self;
         let label = |row: &OddRow| {
-            // A total begins with a word, and so do units.
-            let begins = row.cells.iter().position(|cell| !cell.is_empty() && !is_missing(cell));
-            begins.filter(|column| is_odd(*column, &row.cells[*column]))
+            // A total begins with a word, and so do units. With a digit in it, the word is an id, such as `C536379`.
+            let (column, cell) =
+                row.cells.iter().enumerate().find(|(_, cell)| !cell.is_empty() && !is_missing(cell))?;
+            let is_id = cell.split_whitespace().next()?.contains(|letter: char| letter.is_ascii_digit());
+            (is_odd(column, cell) && !is_id).then_some(column)
         };
         let units = |row: &OddRow| {
             if row.cells.iter().all(|cell| cell.is_empty() || is_missing(cell)) {
