@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field};
+use strandline_columns::encoder::is_uuid;
 use strandline_columns::join::joined;
 use strandline_columns::types::{children, flat, item_of, with_children};
 
@@ -73,4 +74,9 @@ pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) ->
         _ => None,
     }
     .unwrap_or_else(|| merged(own))
+}
+
+/// Returns the merged type by which a column is written. For UUIDs that is text, so that a field of text gets their digits.
+pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType {
+    if is_uuid(column) { &DataType::Utf8 } else { all }
 }

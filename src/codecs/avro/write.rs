@@ -13,7 +13,7 @@ use strandline_registry::protobuf::wire::{put_varint, zigzag};
 use crate::Written;
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
-use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_part};
+use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_part, written_as};
 use crate::logical::Logical;
 use crate::texts::nanos;
 use crate::write_cells::{
@@ -143,8 +143,9 @@ impl<'a> Compiler<'a> {
             (Kind::Enum(of_symbols), ..) if is_text => Write::Enum(of_symbols.symbols.clone()),
             (Kind::Record(record), _, Struct(fields)) => self.record(record, fields, all)?,
             (Kind::Array(items), ..) => {
-                let item = item_of(&column).ok_or_else(misfit)?.data_type();
-                Write::Array(Box::new(self.inner(*items, item, &merged_part(all, None, item))?))
+                let item = item_of(&column).ok_or_else(misfit)?;
+                let all = merged_part(all, None, item.data_type());
+                Write::Array(Box::new(self.inner(*items, item.data_type(), written_as(item, &all))?))
             }
             (Kind::Map(values), ..) => {
                 let (entries, kinds) = Entries::of(&column).ok_or_else(misfit)?;
@@ -171,7 +172,7 @@ impl<'a> Compiler<'a> {
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<Write, Misfit> {
         let (mut writes, mut fits, mut first) = (Vec::new(), false, None);
         for (number, kind) in kinds.iter() {
-            let write = self.inner(id, kind.data_type(), all);
+            let write = self.inner(id, kind.data_type(), written_as(kind, all));
             fits |= write.is_ok() && !kind.data_type().is_null();
             writes.push((
                 number,
@@ -269,7 +270,7 @@ impl<'a> Compiler<'a> {
                 continue;
             };
             let (column, changes) = (&columns[index], self.changes.len());
-            let mut write = self.inner(field.schema, column.data_type(), whole(column).data_type());
+            let mut write = self.inner(field.schema, column.data_type(), written_as(column, whole(column).data_type()));
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);

@@ -28,7 +28,7 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::Error;
 use crate::avro::recipe::record_name;
-use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_field, merged_part};
+use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_field, merged_part, written_as};
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, scalar_type, special};
@@ -186,7 +186,7 @@ fn compile_message(
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let (place, all) = (Place { schema, scope, field }, merged_part(all, Some(name), &kind));
-        let write = match place.compile(&field.kind, field.is_repeated(), &kind, &all) {
+        let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
             _ if is_empty(column) && !is_plain => Write::Nothing,
             Ok(None) => return Err(format!("column {name:?} is {all}, and its field is {}", field.kind)),
@@ -228,7 +228,9 @@ impl Place<'_> {
         Ok(match (kind, &column) {
             (_, DataType::Null) => Some(Write::Nothing),
             (_, DataType::Union(kinds, _)) => {
-                let each = kinds.iter().map(|(id, it)| Ok((id, self.compile(kind, is_list, it.data_type(), all)?)));
+                let each = kinds
+                    .iter()
+                    .map(|(id, it)| Ok((id, self.compile(kind, is_list, it.data_type(), written_as(it, all))?)));
                 let each = each.collect::<Result<Vec<_>, String>>()?;
                 let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing))) || all.is_null();
                 if !fits && *all == DataType::Float64 {
@@ -245,9 +247,14 @@ impl Place<'_> {
                 writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
             }
             _ if is_list => {
-                let Some(item) = item_of(&column).map(|item| item.data_type()) else { return Ok(None) };
-                self.compile(kind, false, item, &merged_part(all, None, item))?
-                    .map(|item| Write::Repeated(Box::new(item)))
+                let Some(item) = item_of(&column) else { return Ok(None) };
+                self.compile(
+                    kind,
+                    false,
+                    item.data_type(),
+                    written_as(item, &merged_part(all, None, item.data_type())),
+                )?
+                .map(|item| Write::Repeated(Box::new(item)))
             }
             _ => match self.single(kind, &column, all)? {
                 None if *all == DataType::Utf8 => {

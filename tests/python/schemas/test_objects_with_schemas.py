@@ -99,6 +99,14 @@ def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: st
     assert (topic.rows(), topic.latest()["version"]) == ([{"x": text} for text in texts], 1)
 
 
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.parametrize("known", [uuid.UUID(int=5), uuid.UUID(int=255)])
+def test_a_field_of_text_gets_the_digits_of_a_uuid(topic: Subject, form: str, known: uuid.UUID) -> None:
+    texts, uuids = ({"id": cell, "ids": [cell], "user": {"id": cell}} for cell in (str(known), known))
+    sent(topic, form, [texts], [uuids], [uuids, texts], pd.DataFrame([uuids]))
+    assert (topic.rows(), topic.latest()["version"]) == ([texts] * 5, 1)
+
+
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
     topic.register({"type": "object", "properties": {"x": {}}, "additionalProperties": False}, "JSON")
     assert sent(topic, "json-schema", [{"x": {"a": b"\1"}}], [{"x": [2**70, "a"]}]) == [
