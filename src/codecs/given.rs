@@ -53,7 +53,12 @@ pub(crate) fn has_union(kind: &DataType) -> bool {
 pub(crate) fn merged(kind: &DataType) -> DataType {
     match (kind, item_of(kind)) {
         (DataType::Union(fields, _), _) => {
-            fields.iter().fold(DataType::Null, |all, (_, field)| joined(&all, &merged(field.data_type())))
+            fields.iter().fold(DataType::Null, |all, (_, field)| match (all, merged(field.data_type())) {
+                // An integer among decimals is one of them, but one among times has no unit.
+                (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_decimal() => kind,
+                (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_temporal() => DataType::Utf8,
+                (all, kind) => joined(&all, &kind),
+            })
         }
         (_, Some(item)) => DataType::List(Arc::new(merged_field(item))),
         _ => with_children(kind, |_, field| merged(field.data_type())),

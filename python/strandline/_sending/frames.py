@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -80,11 +81,16 @@ class _Columns:
         elif self.value_format != "json":
             self.notes[name] = "objects"
             try:
-                is_mixed = not self.is_json and not has_one_type(cells, True) and not groups_of(cells) <= NUMBERS
+                is_mixed = not self.is_json and not has_one_type(cells, True) and not self._are_numbers(cells)
                 return Typed(self.is_json, of_pandas).column(cells, is_mixed)
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
         return pa.array(self.texts(cells, name), pa.large_string())
+
+    def _are_numbers(self, cells: list[Any]) -> bool:
+        """Return whether one type of numbers holds all cells. Protobuf has no decimals."""
+        groups = groups_of(cells)
+        return groups <= NUMBERS or (groups == {int, Decimal} and self.value_format == "avro")
 
     def texts(self, cells: list[Any], name: str) -> list[str | None]:
         """Return objects as JSON. Avro and Protobuf get strings without their quotes."""

@@ -184,9 +184,12 @@ impl<'a> Compiler<'a> {
                 }),
             ));
         }
+        let has_integers = kinds.iter().any(|(_, kind)| kind.data_type().is_integer());
         match first.filter(|_| !fits) {
-            // Integers beside floats are of several kinds too.
-            Some(_) if *all == DataType::Float64 => self.kinds(id, kinds, &DataType::Utf8),
+            // Integers beside floats or decimals are of several kinds too.
+            Some(_) if *all == DataType::Float64 || all.is_decimal() && has_integers => {
+                self.kinds(id, kinds, &DataType::Utf8)
+            }
             misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),
         }
     }

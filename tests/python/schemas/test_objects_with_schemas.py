@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import io
 import itertools
 import math
 import random
 import uuid
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any
 
 import duckdb
@@ -93,9 +95,9 @@ def test_a_new_schema_has_the_types_of_all_dicts(topic: Subject, form: str) -> N
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: str) -> None:
-    columns = [[[1, "a"]], [{"a": 1}, {"a": "x"}], [{1: 2}], [1, 2.5], [np.ones((1, 1))], [2**70]]
+    columns = [[[1, "a"]], [{"a": 1}, {"a": "x"}], [{1: 2}], [1, 2.5], [np.ones((1, 1))], [2**70], [Decimal("1.5"), 0]]
     sent(topic, form, *(pd.DataFrame({"x": pd.Series(cells, dtype=object)}) for cells in columns))
-    texts = ['[1,"a"]', '{"a":1}', '{"a":"x"}', '{"1":2}', "1", "2.5", "[[1.0]]", str(2**70)]
+    texts = ['[1,"a"]', '{"a":1}', '{"a":"x"}', '{"1":2}', "1", "2.5", "[[1.0]]", str(2**70), "1.5", "0"]
     assert (topic.rows(), topic.latest()["version"]) == ([{"x": text} for text in texts], 1)
 
 
@@ -105,6 +107,13 @@ def test_a_field_of_text_gets_the_digits_of_a_uuid(topic: Subject, form: str, kn
     texts, uuids = ({"id": cell, "ids": [cell], "user": {"id": cell}} for cell in (str(known), known))
     sent(topic, form, [texts], [uuids], [uuids, texts], pd.DataFrame([uuids]))
     assert (topic.rows(), topic.latest()["version"]) == ([texts] * 5, 1)
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+def test_an_integer_joins_decimals_but_no_times(topic: Subject, form: str) -> None:
+    sent(topic, form, pd.DataFrame({"price": [Decimal("1.50"), 0], "at": [dt.datetime(2024, 1, 1), 1704067200000]}))
+    assert [row["price"] for row in topic.rows()] == [Decimal("1.50"), 0]
+    assert topic.rows()[1]["at"] == "1704067200000"
 
 
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
