@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 const POOLED_FROM: usize = 64 << 10;
 /// The largest buffer that the pool keeps. A larger one is unmapped after use.
 const POOLED_UP_TO: usize = 8 << 20;
+/// The usual size of a huge page. Linux aligns a map to it if the size of the map is a multiple of it.
+const HUGE_PAGE: usize = 2 << 20;
 
 /// A buffer to fill.
 #[derive(Debug)]
@@ -110,6 +112,20 @@ fn class_of(len: usize) -> Option<usize> {
     (POOLED_FROM << class <= POOLED_UP_TO).then_some(class)
 }
 
+/// Creates a map of `size` bytes, with huge pages as far as its first `len` bytes fill them.
+///
+/// A table keeps the responses that it was read from, so each of them needs a new map. A huge page takes one fault instead of 512.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+fn new_map(size: usize, len: usize) -> io::Result<MmapMut> {
+    let map = MmapMut::map_anon(size)?;
+    #[cfg(target_os = "linux")]
+    if len >= HUGE_PAGE {
+        // A kernel without huge pages refuses the advice, and the map works all the same.
+        let _ = map.advise_range(memmap2::Advice::HugePage, 0, len / HUGE_PAGE * HUGE_PAGE);
+    }
+    Ok(map)
+}
+
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
@@ -132,9 +148,9 @@ impl BufferPool {
         let map = match class_of(len) {
             Some(class) => match self.shelf.lock().take(class) {
                 Some(map) => map,
-                None => MmapMut::map_anon(POOLED_FROM << class)?,
+                None => new_map(POOLED_FROM << class, len)?,
             },
-            None => MmapMut::map_anon(len)?,
+            None => new_map(len.next_multiple_of(HUGE_PAGE), len)?,
         };
         let pooled = Pooled { map: Some(map), home: Arc::downgrade(&self.shelf) };
         Ok(Buffer { memory: Memory::Pooled(pooled), len })
