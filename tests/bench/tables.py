@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pandas  # noqa: F401  (Otherwise pyarrow would import it in the first run.)
 import pyarrow as pa
 from python_client import FETCH_AHEAD, PRODUCER, confluents
 from report import Figures

@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pyarrow  # noqa: F401  (Otherwise the first scan would import it.)
+
 import strandline as sl
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
