@@ -9,7 +9,7 @@ import inspect
 import math
 import os
 import tempfile
-import threading
+import time
 import warnings
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -21,10 +21,10 @@ from strandline._explore.explorer import Explorer, Options, unfinished
 from strandline._explore.judge import EXPECTATIONS
 from strandline._explore.launcher import Launcher
 from strandline._explore.report import ExplorationError, Finding, Report, Result
-from strandline._explore.rules import Rules, early_ends
+from strandline._explore.rules import Habits, Rules, early_ends
 from strandline._explore.run import Run
 from strandline._explore.schedule import AT_LINES, KINDS, parse
-from strandline._explore.trial import Trial
+from strandline._explore.trial import TICK, Trial
 from strandline._strandline import Cluster
 from strandline._testing.seeds import fill
 
@@ -143,7 +143,7 @@ def explore(
         if seed is not None:
             fill(seeded, seed)
         launcher.wait_ready()
-        rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded.admin()))
+        rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded))
         return Explorer(seeded, launcher, folder, rules, options).explore()
 
 
@@ -214,21 +214,22 @@ def replay(
             stack.enter_context(recorded)
         if rewind:
             offsets.rewind(recorded.admin())
-        rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded.admin()))
+        rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded))
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written: set[str] = set()
         read: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
-            with closing(Trial(forks[name], launcher, folder / name, rules, threading.Event())) as trial:
+            with closing(Trial(forks[name], launcher, folder / name, rules, Habits())) as trial:
                 if reset is not None:
                     reset(trial.run)
-                course = trial.play(())
-            if course.stuck:
-                raise unfinished(f"the {name} version", course)
-            written.update(course.written)
-            read.update(course.read)
-            for reason in early_ends(f"the {name} version", [course]):
+                for _ in trial.play(()):
+                    time.sleep(TICK)
+            if trial.stuck:
+                raise unfinished(f"the {name} version", trial.stuck)
+            written.update(trial.traffic.written())
+            read.update(trial.traffic.topics().difference(trial.traffic.written()))
+            for reason in early_ends(f"the {name} version", rules, [trial]):
                 warnings.warn(f"the replay may be incomplete: {reason}", stacklevel=2)
         if not written:
             raise ExplorationError(

@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
-import queue
 import tempfile
-import threading
 import time
-from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._explore import judge, search
-from strandline._explore.report import ExplorationError, Finding, Report, Result, hint
-from strandline._explore.rules import Course, Rules, early_ends, learned
+from strandline._explore.report import ExplorationError, Finding, Report, Result, hint, some
+from strandline._explore.rules import Habits, Rules, early_ends
 from strandline._explore.schedule import AT_LINES, KINDS, Line, name_of
-from strandline._explore.trial import Cancelled, Trial
+from strandline._explore.trial import TICK, Trial
 
 if TYPE_CHECKING:
     from strandline._explore.judge import Expectation
@@ -66,28 +62,16 @@ class Written(NamedTuple):
 
 
 class _Played(NamedTuple):
-    schedule: Schedule
-    course: Course
+    trial: Trial
     work: list[object]
+    result: Result
 
 
-def unfinished(name: str, course: Course) -> ExplorationError:
+def unfinished(name: str, stuck: str) -> ExplorationError:
     """Return the error for a program that does not end although it gets no fault."""
     advice = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
-    needs_advice = course.stuck.startswith("it has made no progress") and "requested to stop" not in course.stuck
-    return ExplorationError(f"{name} does not finish without any fault: {course.stuck}{advice * needs_advice}")
-
-
-def _unjudged(schedule: Schedule, story: list[str], error: Exception) -> ExplorationError:
-    """Return the error for a run with faults in which `outcome` or `done` has raised an exception."""
-    lines = [f'the run with the schedule "{name_of(schedule)}" cannot be judged: {type(error).__name__}: {error}']
-    lines += [f"  {number}. {step}" for number, step in enumerate(story, 1)]
-    lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
-    return ExplorationError("\n".join(lines))
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
+    needs_advice = stuck.startswith("it has made no progress") and "requested to stop" not in stuck
+    return ExplorationError(f"{name} does not finish without any fault: {stuck}{advice * needs_advice}")
 
 
 class Explorer:
@@ -97,120 +81,88 @@ class Explorer:
         """Prepare it; the runs have their files in `folder`."""
         self._seeded, self._launcher, self._folder = seeded, launcher, folder
         self._rules, self._options = rules, options
-        self._pool = ThreadPoolExecutor(options.workers, "strandline-explore")
-        self._cancelled = threading.Event()
+        self._habits = Habits()
         self._report = Report(options.expect)
         self._expected: list[object] = []
         self._is_outcome_a_set = False
-        self._lines: dict[str, set[tuple[str, int]]] = {"function": set(), "line": set(), "idle": set()}
+        # The lines of each "function" that was called, each "line" that ran, and the "idle" ones.
+        self._lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
         # How long lost or doubled work waits for the runs beside it, which may be stuck.
         self._patience = 0.0
-        # The test's functions run in its thread, which may own a connection. In an event loop they could not call
-        # `asyncio.run` there.
-        self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        self._has_loop = asyncio._get_running_loop() is not None
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
         began = time.monotonic()
-        try:
-            points = self._learn()
-            if self._options.schedule is None:
-                self._search(points)
-            else:
-                self._repeat_one(self._options.schedule)
-        finally:
-            self._cancelled.set()
-            self._pool.shutdown(cancel_futures=True)
+        points = self._learn()
+        if self._options.schedule is None:
+            self._search(points)
+        else:
+            self._repeat_one(self._options.schedule)
         self._add_doubts(points)
         self._report.seconds = time.monotonic() - began
         return self._report
 
-    def _ask(self, function: Callable[[Run], object], run: Run) -> Any:
-        """Return the result of one of the test's functions, which `_serve` calls."""
-        if self._has_loop:
-            return function(run)
-        answer: Future[object] = Future()
-
-        def call() -> None:
-            try:
-                answer.set_result(function(run))
-            except Exception as error:
-                answer.set_exception(error)
-
-        self._calls.put(call)
-        while not wait([answer], 0.1).done:
-            if self._cancelled.is_set():
-                raise Cancelled
-        return answer.result()
-
-    def _submit(self, function: Callable[..., Any], *arguments: object) -> Future[Any]:
-        future = self._pool.submit(function, *arguments)
-        future.add_done_callback(lambda _: self._calls.put(bool))
-        return future
-
-    def _serve(self, futures: Collection[Future[Any]], patience: float = math.inf) -> list[Future[Any]]:
-        """Call the test's functions for the runs until one of them ends. Return those that have ended."""
-        until = time.monotonic() + patience
-        while not (ended := [future for future in futures if future.done()]) and time.monotonic() < until:
-            with suppress(queue.Empty):
-                self._calls.get(timeout=0.1)()
-        return ended
-
-    def _all(self, function: Callable[..., Any], *arguments: object) -> list[Any]:
-        futures = [self._submit(function, argument) for argument in arguments]
-        return [self._serve([future])[0].result() for future in futures]
+    def _play_all(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
+        """Run schedules side by side. Return the runs that have ended, in the order of their schedules."""
+        waiting, deadline = list(enumerate(schedules)), math.inf
+        running: dict[int, Iterator[_Played | None]] = {}
+        ended: dict[int, _Played] = {}
+        with ExitStack() as stack:
+            while (waiting or running) and time.monotonic() < deadline:
+                if waiting and len(running) < self._options.workers:
+                    at, schedule = waiting.pop(0)
+                    running[at] = stack.enter_context(closing(self._play(schedule)))
+                for at in list(running):
+                    if (played := next(running[at])) is None:
+                        continue
+                    del running[at]
+                    ended[at] = played
+                    if until_failure and self._fails(played.result):
+                        # The runs that have begun go on, so that the same story is reported each time.
+                        waiting.clear()
+                        deadline = deadline if played.trial.stuck else time.monotonic() + self._patience
+                time.sleep(TICK)
+        return [ended[at] for at in sorted(ended)]
 
     @contextmanager
-    def _trial(self, rules: Rules) -> Iterator[Trial]:
+    def _trial(self) -> Iterator[Trial]:
         with (
             tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder,
             self._seeded.fork() as cluster,
-            closing(Trial(cluster, self._launcher, Path(folder), rules, self._cancelled)) as trial,
+            closing(Trial(cluster, self._launcher, Path(folder), self._rules, self._habits)) as trial,
         ):
             if self._options.reset is not None:
-                self._ask(self._options.reset, trial.run)
+                trial.ask(self._options.reset)
             yield trial
 
-    def _work_at_start(self, rules: Rules) -> list[object]:
+    def _work_at_start(self) -> list[object]:
         """Return the outcome of a run that has not begun, if it can be read."""
         if self._options.outcome is not None:
-            with self._trial(rules) as trial, suppress(Exception):
-                return self._work(trial.run, Course())
+            with self._trial() as trial, suppress(Exception):
+                return self._work(trial)
         return []
 
-    def _play(self, schedule: Schedule) -> _Played:
-        def done(run: Run) -> object:
-            with judging():
-                return self._rules.done and self._ask(self._rules.done, run)
+    def _play(self, schedule: Schedule) -> Generator[_Played | None, None, None]:
+        """Yield `None` for each tick of a run, and then its result."""
+        with self._trial() as trial:
+            yield from trial.play(schedule)
+            # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
+            with suppress(Exception):
+                if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
+                    trial.stuck = ""
+            work = self._expected if trial.stuck else self._work(trial)
+        for event in trial.events():
+            if "line" in event:
+                self._lines[event["event"]].add((event["file"], event["line"]))
+        lost, doubled = judge.without(self._expected, work), judge.without(work, self._expected)
+        verdict = judge.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
+        yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
 
-        @contextmanager
-        def judging() -> Iterator[None]:
-            try:
-                yield
-            except Exception as error:
-                if not schedule or isinstance(error, Cancelled):
-                    raise
-                raise _unjudged(schedule, trial.story(), error) from error
-
-        with self._trial(replace(self._rules, done=done if self._rules.done else None)) as trial:
-            course = trial.play(schedule)
-            for kind, lines in self._lines.items():
-                lines.update(course.lines.get(kind, ()))
-            if course.has_yielded:
-                # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
-                with suppress(Exception):
-                    if not judge.without(self._expected, work := self._work(trial.run, course)):
-                        return _Played(schedule, replace(course, stuck=""), work)
-            with judging():
-                return _Played(schedule, course, [] if course.stuck else self._work(trial.run, course))
-
-    def _work(self, run: Run, course: Course) -> list[object]:
+    def _work(self, trial: Trial) -> list[object]:
         if self._options.outcome is None:
-            messages = (message for topic in course.written for message in run.messages(topic))
+            messages = (message for topic in trial.traffic.written() for message in trial.run.messages(topic))
             return [Written(message.topic, message.key, message.value) for message in messages]
-        work: list[object] = self._ask(self._items, run)
-        return work
+        return list(trial.ask(self._items))
 
     def _items(self, run: Run) -> list[object]:
         assert self._options.outcome is not None
@@ -221,7 +173,7 @@ class Explorer:
     def _add_doubts(self, points: search.Points) -> None:
         """Add what no run has covered, and what makes a report without findings doubtful."""
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
-            self._report.not_tried.append(f"{_some(lines)}, which no run has reached")
+            self._report.not_tried.append(f"{some(lines)}, which no run has reached")
         self._report.not_tried.append(_NEVER)
         options, results, warnings = self._options, self._report.results, self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
@@ -237,18 +189,18 @@ class Explorer:
 
     def _learn(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
-        [before] = self._all(self._work_at_start, self._rules)
+        before = self._work_at_start()
         plain: list[_Played] = []
         # The first run has the program's own timers, and shows how long it rests at its work.
         for count in (1, 2):
             began = time.monotonic()
-            plain += self._all(self._play, *[()] * count)
+            plain += self._play_all([()] * count)
             self._patience = 4 * (time.monotonic() - began)
-            if stuck := [played.course for played in plain if played.course.stuck]:
+            trials = [played.trial for played in plain]
+            if stuck := [trial.stuck for trial in trials if trial.stuck]:
                 raise unfinished("the program", stuck[0])
-            courses = [played.course for played in plain]
-            points = search.common([course.points for course in courses], self._lines["idle"])
-            self._rules = learned(self._rules, courses, points.steady if count == 2 else frozenset())
+            points = search.common([trial.points() for trial in trials], self._lines["idle"])
+            self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = plain[0].work
         for played in plain[1:]:
             only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
@@ -263,13 +215,13 @@ class Explorer:
                 "the outcome of a run without faults is empty, so no loss could show: let seed= write the program's "
                 "input, and pass outcome= if the program does not write its results to topics"
             )
-        [after] = self._all(self._work_at_start, self._rules)
+        after = self._work_at_start()
         if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
             self._report.warnings.append(
                 f"the outcome has {judge.listed(left)} before the program has started, so a loss of that cannot show: "
                 "keep the work in run.folder, or pass a reset= that removes it"
             )
-        self._report.warnings += early_ends("the program", courses)
+        self._report.warnings += early_ends("the program", self._rules, trials)
         return points
 
     def _search(self, points: search.Points) -> None:
@@ -284,7 +236,7 @@ class Explorer:
         if options.faults == 1:
             not_tried.append("pairs of faults; faults=2 tries them")
         else:
-            firsts = [(one.schedule, search.named(one.course.points, points.files, points.steady)) for one in passed]
+            firsts = [(one.schedule, search.named(one.points(), points.files, points.steady)) for one in passed]
             self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
             not_tried.append(f"the faults {', '.join(left_out)}, which kinds= leaves out")
@@ -293,50 +245,31 @@ class Explorer:
         elif not any(isinstance(point, Line) for point in points.points):
             not_tried.append("faults at lines, because no line of a traced file runs equally often in each run")
         if points.varying:
-            not_tried.append(f"{_some(points.varying)}, whose counts differ between runs or reach {search.MOST_HITS}")
+            not_tried.append(f"{some(points.varying)}, whose counts differ between runs or reach {search.MOST_HITS}")
 
-    def _try(self, schedules: list[Schedule], what: str) -> list[_Played]:
+    def _try(self, schedules: list[Schedule], what: str) -> list[Trial]:
         """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
         options, report = self._options, self._report
-        waiting = deque(enumerate(schedules))
-        running: dict[Future[_Played], int] = {}
-        finished: dict[int, tuple[_Played, Result]] = {}
-        suspects: list[int] = []
-        budget = options.max_runs - len(report.results)
-        while options.find_all or not report.findings:
-            while waiting and not suspects and len(running) < options.workers and waiting[0][0] < budget:
-                at, schedule = waiting.popleft()
-                running[self._submit(self._play, schedule)] = at
-            if not running:
-                break
-            is_urgent = not options.find_all and any(finished[at][1].verdict != "stuck" for at in suspects)
-            ended = self._serve(running, self._patience if is_urgent else math.inf)
-            for future in ended:
-                at, played = running.pop(future), future.result()
-                finished[at] = played, self._judged(played)
-                if self._fails(finished[at][1]):
-                    suspects.append(at)
-            # The runs that began earlier end first, so that the same story is reported each time.
-            if not (running and ended):
-                suspects.sort(key=lambda at: (finished[at][1].verdict == "stuck", at))
-                self._confirm([finished[at] for at in suspects])
-                suspects.clear()
-        ordered = [pair for _, pair in sorted(finished.items())]
-        report.results += [result for _, result in ordered]
-        left = len(waiting) + len(running)
-        if left:
+        allowed = schedules[: options.max_runs - len(report.results)]
+        tried: dict[Schedule, _Played] = {}
+        while (waiting := [one for one in allowed if one not in tried]) and (options.find_all or not report.findings):
+            ended = self._play_all(waiting, until_failure=not options.find_all)
+            tried |= {played.trial.schedule: played for played in ended}
+            self._confirm([played for played in ended if self._fails(played.result)])
+        report.results += [played.result for played in tried.values()]
+        if left := sum(schedule not in tried for schedule in schedules):
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
             report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
                 report.warnings.append(f"max_runs={options.max_runs} leaves out {left} single faults")
-        return [played for played, result in ordered if played.course.is_reached and not self._fails(result)]
+        return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
 
-    def _confirm(self, suspects: list[tuple[_Played, Result]]) -> None:
+    def _confirm(self, suspects: list[_Played]) -> None:
         """Repeat failed runs. Without `find_all`, keep the first that always fails, or else the most reliable one."""
         found = []
-        for played, result in suspects:
-            finding = self._finding(played.schedule, result, self._repeats(played.schedule))
+        for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck)):
+            finding = self._finding(trial.schedule, result, self._repeats(trial.schedule))
             if not finding.failed or self._is_allowed(finding):
                 self._report.doubts.append(finding)
                 continue
@@ -363,14 +296,7 @@ class Explorer:
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
-        return [self._judged(played) for played in self._all(self._play, *[schedule] * self._options.repeats)]
-
-    def _judged(self, played: _Played) -> Result:
-        schedule, course, work = played
-        lost = [] if course.stuck else judge.without(self._expected, work)
-        doubled = judge.without(work, self._expected)
-        verdict = judge.verdict_of(self._expected, work, is_stuck=bool(course.stuck), is_reached=course.is_reached)
-        return Result(name_of(schedule), verdict, lost, doubled, course.story, course.stuck)
+        return [played.result for played in self._play_all([schedule] * self._options.repeats)]
 
     def _fails(self, result: Result) -> bool:
         return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
@@ -382,7 +308,6 @@ class Explorer:
         """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda one: one.verdict == "stuck")
-        failed = len(failures)
         summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
-        return Finding(result, summary, failed, len(repeats), hint(schedule, result, is_loss))
+        return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

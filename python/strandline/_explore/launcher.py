@@ -13,28 +13,25 @@ import pkgutil
 import signal
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from multiprocessing import Pipe
 from types import CodeType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from strandline._explore.report import ExplorationError
-from strandline._explore.server import INSIDE, STACK
+from strandline._explore.server import INSIDE
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from strandline._explore.rules import Rules
-    from strandline._explore.run import Run
-    from strandline._explore.schedule import Fault
+    from strandline._explore.tracer import Order
 
 Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
 
-# How long the server may take to import the program, and to end, in seconds.
+# How long the server may take to import the program, in seconds.
 _PATIENCE = 120.0
-_SERVE = "import sys; from strandline._explore.server import serve; serve(sys.argv.pop())"
+_SERVE = "from strandline._explore.server import serve; serve()"
 
 
 def _tail(path: Path, lines: int) -> str:
@@ -104,35 +101,30 @@ class Launcher:
         pickled, modules, files = _packed(program)
         self.is_command = not callable(program)
         folder.mkdir()
-        self._ready, self._output = folder / "ready", folder / "output"
-        setup = {
-            "path": [os.path.abspath(path) for path in sys.path],
-            "modules": modules,
-            "program": pickled.hex(),
-            "traced": files + [os.fspath(path) for path in traced],
-            "ready": str(self._ready),
-            "parent": os.getpid(),
-        }
-        (folder / "setup").write_text(json.dumps(setup))
-        self._lock = threading.Lock()
-        with self._output.open("wb") as output:
+        self._output, self._is_ready = folder / "output", False
+        self._pipe, other_end = Pipe()
+        with other_end, self._output.open("wb") as output:
             self._server = subprocess.Popen(
-                [sys.executable, "-u", "-c", _SERVE, folder / "setup"],
-                stdin=subprocess.PIPE,
+                [sys.executable, "-u", "-c", _SERVE],
+                stdin=other_end.fileno(),
                 stdout=output,
                 stderr=output,
                 env={**os.environ, INSIDE: "1"},
                 start_new_session=True,
             )
+        self.send(
+            (os.getpid(), list(map(os.path.abspath, sys.path)), modules, pickled, [*files, *map(os.fspath, traced)])
+        )
 
     def wait_ready(self) -> None:
         """Wait until the server has imported the program."""
-        until = time.monotonic() + _PATIENCE
-        while not self._ready.exists():
-            self.check()
-            if time.monotonic() > until:
-                raise ExplorationError(f"importing the program has not ended after {_PATIENCE:g} s")
-            time.sleep(0.01)
+        if not self._pipe.poll(_PATIENCE):
+            raise ExplorationError(f"importing the program has not ended after {_PATIENCE:g} s")
+        try:
+            self._is_ready = self._pipe.recv()
+        except (EOFError, ConnectionError):
+            self._server.wait(_PATIENCE)
+        self.check()
 
     def check(self) -> None:
         """Raise an error if the server has ended."""
@@ -141,20 +133,16 @@ class Launcher:
                 f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
             )
 
-    def send(self, **order: object) -> None:
-        """Send an order. If the server has ended, `check` reports that."""
-        assert self._server.stdin is not None
-        with self._lock, suppress(BrokenPipeError):
-            self._server.stdin.write(json.dumps(order).encode() + b"\n")
-            self._server.stdin.flush()
+    def send(self, message: object) -> None:
+        """Send a message to the server. If the server has ended, `check` reports that."""
+        with suppress(ConnectionError):
+            self._pipe.send(message)
 
     def close(self) -> None:
         """End the server and all instances."""
-        assert self._server.stdin is not None
-        with self._lock, suppress(BrokenPipeError):
-            self._server.stdin.close()
+        self._pipe.close()
         try:
-            self._server.wait(10 if self._ready.exists() else 0)
+            self._server.wait(10 if self._is_ready else 0)
         except subprocess.TimeoutExpired:
             self._server.kill()
             self._server.wait()
@@ -163,57 +151,38 @@ class Launcher:
 class Instance:
     """One process of the program, from its start to its end."""
 
-    def __init__(
-        self, launcher: Launcher, run: Run, prefix: Path, fault: Fault | None, rules: Rules, since: int
-    ) -> None:
-        """Start it after the request `since`, with a fault at a line; the names of its files begin with `prefix`."""
-        self._launcher = launcher
-        self._events, self._output, self._stop = (prefix.with_suffix(end) for end in (".events", ".output", ".stop"))
-        self._work, self.held = prefix.with_suffix(".work"), prefix.with_suffix(".held")
-        self._work.touch()
-        self._events.touch()
-        self._output.touch()
+    def __init__(self, launcher: Launcher, order: Order, since: int) -> None:
+        """Start it after the request `since`."""
+        self._launcher, self.order, self.since = launcher, order, since
+        for name in ("events", "output", "stack", "work"):
+            order.file(name).touch()
         self._read = 0
-        self._reads_stopping = False
-        self.fault, self.since = fault, since
         self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
-        launcher.send(
-            events=str(self._events),
-            output=str(self._output),
-            stop=str(self._stop),
-            bootstrap_servers=run.bootstrap_servers,
-            folder=str(run.folder),
-            schema_registry_url=run.schema_registry_url,
-            work=str(self._work),
-            fault=fault,
-            held=str(self.held),
-            traces=rules.traces,
-            commits_soon=not rules.is_first,
-        )
+        # The last event of each kind.
+        self.latest: dict[str, dict[str, Any]] = {}
+        launcher.send(order)
 
     @property
     def gets_sigterm(self) -> bool:
         """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
-        return not self._reads_stopping
+        return "reads stopping" not in self.latest
 
     @property
     def has_record(self) -> bool:
         """Whether it is working on a record. For a command that is not known."""
-        return self._work.read_bytes() == b"1"
+        return self.order.file("work").read_bytes() == b"1"
 
     def poll(self) -> list[dict[str, Any]]:
         """Read its new events, and return them."""
-        if self._events.stat().st_size == self._read:
-            return []
-        with self._events.open("rb") as file:
+        with self.order.file("events").open("rb") as file:
             file.seek(self._read)
             *lines, unfinished = file.read().split(b"\n")
             self._read = file.tell() - len(unfinished)
         events = [json.loads(line) for line in lines]
         for event in events:
-            self._reads_stopping |= event["event"] == "reads stopping"
+            self.latest[event["event"]] = event
             if event["event"] == "error":
                 raise ExplorationError(f"the explorer has failed, which is no fault of the program:\n{event['text']}")
             if event["event"] == "exit":
@@ -223,30 +192,25 @@ class Instance:
 
     def signal(self, number: int, *, group: bool = True) -> None:
         """Send a signal to its process group, or to its first process."""
-        self._launcher.send(events=str(self._events), signal=int(number), group=group)
+        self._launcher.send((self.order.file("events"), number, group))
 
     def stop(self) -> None:
         """Request an orderly end."""
         self.is_stopped = True
-        self._stop.touch()
+        self.order.file("stop").touch()
         if self.gets_sigterm:
             self.signal(signal.SIGTERM)
 
     def stack(self) -> str:
-        """Return the stacks of its threads; a command has none."""
-        if self._launcher.is_command or self.exit_code is not None:
-            return ""
-        start = size = self._output.stat().st_size
-        self.signal(STACK, group=False)
-        for _ in range(100):
-            time.sleep(0.05)
-            before, size = size, self._output.stat().st_size
-            if start < size == before:
-                break
-        lines = self._output.read_bytes()[start:].decode(errors="replace").splitlines()
+        """Return the stacks of its threads, which it writes when it gets the signal `STACK`."""
+        lines = self.order.file("stack").read_text(errors="replace").splitlines()
         own = (os.path.dirname(__file__), '"<string>"')
         return "\n".join(line for line in lines if line and not any(part in line for part in own))
 
     def output(self, lines: int = 20) -> str:
         """Return the end of what it has printed."""
-        return _tail(self._output, lines)
+        return _tail(self.order.file("output"), lines)
+
+    def ending(self) -> str:
+        """Return how it has ended, for a story."""
+        return f"fails ({self.output(1)[:200]})" if self.exit_code else "ends"

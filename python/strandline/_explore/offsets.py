@@ -47,15 +47,10 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
     return found
 
 
-def filled_topics(admin: Admin) -> frozenset[str]:
+def filled_topics(cluster: Cluster) -> frozenset[str]:
     """Return the topics that have records, apart from internal ones such as `_schemas`."""
-    names = [name for name in admin.list_topics() if not name.startswith("_")]
-    topics = zip(names, admin.describe_topics(names), strict=True) if names else ()
-    partitions = [TopicPartition(name, number) for name, topic in topics for number in range(len(topic.partitions))]
-    if not partitions:
-        return frozenset()
-    starts, ends = admin.earliest_offsets(partitions), admin.latest_offsets(partitions)
-    return frozenset(name.topic for name in partitions if starts[name] < ends[name])
+    topics = (cluster.topic(name) for name in cluster.admin().list_topics() if not name.startswith("_"))
+    return frozenset(topic.name for topic in topics if topic.earliest_offsets() != topic.latest_offsets())
 
 
 def end_sessions(cluster: Cluster, admin: Admin, groups: Iterable[str]) -> None:

@@ -132,6 +132,11 @@ class Report:
         return "\n".join([*lines, *(f"warning: {text}" for text in self.warnings if not self.findings)])
 
 
+def some(names: list[str]) -> str:
+    """Return the first few names as text."""
+    return ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
+
+
 def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
     """Return the usual remedy for a finding."""
     kind = schedule[-1].kind

@@ -1,6 +1,6 @@
 """The fork server: a process that imports the program once, and forks an instance of it for each order.
 
-The test's process has a broker with threads, so it cannot fork. Orders are lines of JSON on the standard input. Each
+The test's process has a broker with threads, so it cannot fork. Orders arrive as pickles on the standard input. Each
 instance leads a process group, which is killed when the instance ends, and when the test's end of the pipe closes.
 On Linux the server also adopts and kills the processes that have left such a group.
 """
@@ -10,27 +10,24 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import faulthandler
+import functools
 import gc
 import importlib
 import importlib.util
 import inspect
-import json
 import os
 import pickle
 import re
-import select
 import signal
 import sys
-import threading
 import types
 from contextlib import suppress
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
 from strandline._explore import clients
-from strandline._explore.run import Run
-from strandline._explore.schedule import Fault, Line
-from strandline._explore.tracer import Tracer, emit, give_up
+from strandline._explore.tracer import Order, Tracer, emit, give_up
 from strandline._strandline import _commit_soon
 
 # Set in the server and its children.
@@ -60,60 +57,44 @@ def _import(name: str, file: str) -> None:
     spec.loader.exec_module(module)
 
 
-def serve(setup_file: str) -> None:
+def serve() -> None:
     """Load the program, and execute orders until the test's process closes the pipe."""
-    orders = os.dup(0)
+    pipe = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    setup = json.loads(Path(setup_file).read_text())
-    sys.path[:] = setup["path"]
+    parent, sys.path[:], modules, pickled, traced = pipe.recv()
     clients.install()
-    for name, file in setup["modules"]:
+    for name, file in modules:
         _import(name, file)
-    program = pickle.loads(bytes.fromhex(setup["program"]))
+    program = pickle.loads(pickled)
     # Otherwise the collector of each instance would copy all pages of the server.
     gc.freeze()
     server = os.getpid()
-    Path(setup["ready"]).touch()
-    order = _fork_on_orders(orders, setup["parent"])
+    with pipe:
+        pipe.send(True)
+        order = _fork_on_orders(pipe, parent)
     if order is not None:
         # The instance ends as any Python program does: threads are joined, and exit handlers run.
-        _be_instance(program, order, setup["traced"], server)
+        _be_instance(program, order, traced, server)
 
 
-def _fork_on_orders(orders: int, parent: int) -> dict[str, Any] | None:
+def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
     """Return its order in each new instance, and `None` in the server at its end."""
-    woken, waking = os.pipe()
-    os.set_blocking(waking, False)
-    signal.set_wakeup_fd(waking)
-    signal.signal(signal.SIGCHLD, lambda *_: None)
     # The file of events names an instance.
-    children: dict[str, int] = {}
-    unread = b""
+    children: dict[Path, int] = {}
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     # Processes that the import has started serve all instances.
     shared = _child_processes()
-    while os.getppid() == parent:
-        ready, _, _ = select.select([orders, woken], [], [], 1.0)
-        if woken in ready:
-            os.read(woken, 4096)
-        _reap(children, os.WNOHANG, shared)
-        if orders not in ready:
-            continue
-        if not (data := os.read(orders, 65536)):
-            break
-        *lines, unread = (unread + data).split(b"\n")
-        for order in map(json.loads, lines):
-            if "signal" in order:
-                if pid := children.get(order["events"]):
-                    _signal(pid, order["signal"], order["group"])
-            elif pid := _fork():
-                children[order["events"]] = pid
-            else:
-                signal.set_wakeup_fd(-1)
-                signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-                for descriptor in (orders, woken, waking):
-                    os.close(descriptor)
-                return dict(order)
+    with suppress(EOFError, ConnectionError):
+        while os.getppid() == parent:
+            _reap(children, os.WNOHANG, shared)
+            match pipe.poll(0.01) and pipe.recv():
+                case Order() as order:
+                    if not (pid := _fork()):
+                        return order
+                    children[order.file("events")] = pid
+                case (events, number, is_for_group) if events in children:
+                    _signal(children[events], number, is_for_group)
     for pid in children.values():
         _signal(pid, signal.SIGKILL, True)
     _reap(children, 0, set())
@@ -164,7 +145,7 @@ def _kill_orphans(spared: set[int]) -> None:
                 spared.add(pid)
 
 
-def _reap(children: dict[str, int], options: int, shared: set[int]) -> None:
+def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
     for events, pid in list(children.items()):
         ended, status = os.waitpid(pid, options)
         if ended:
@@ -176,16 +157,16 @@ def _reap(children: dict[str, int], options: int, shared: set[int]) -> None:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
-def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server: int) -> None:
+def _be_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     # The instance adopts its own daemons, so that the server gets only those of instances that have ended.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     if os.getppid() != server:
         os._exit(1)
-    output = os.open(order["output"], os.O_WRONLY | os.O_APPEND)
+    output = os.open(order.file("output"), os.O_WRONLY | os.O_APPEND)
     os.dup2(output, 1)
     os.dup2(output, 2)
-    values = {"bootstrap_servers": order["bootstrap_servers"], "folder": order["folder"]}
+    values = {"bootstrap_servers": order.run.bootstrap_servers, "folder": str(order.run.folder)}
     os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
     if isinstance(program, list):
         for name, value in values.items():
@@ -193,28 +174,25 @@ def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server:
         # Python ignores this signal, and a command would inherit that.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.execvp(program[0], program)
-    events = os.open(order["events"], os.O_WRONLY | os.O_APPEND)
-    faulthandler.register(STACK, file=2, all_threads=True)
-    has_read = threading.Event()
+    events = os.open(order.file("events"), os.O_WRONLY | os.O_APPEND)
+    faulthandler.register(STACK, file=os.open(order.file("stack"), os.O_WRONLY), all_threads=True)
 
-    def is_stopping() -> bool:
-        if not has_read.is_set():
-            has_read.set()
-            emit(events, "reads stopping")
-            if not order["traces"]:
-                # The program ends its work by itself, so there is no need to follow it.
-                sys.settrace(None)
-                clients.Watch.tracer = None
-        return os.path.exists(order["stop"])
+    @functools.cache
+    def stop_file() -> Path:
+        emit(events, "reads stopping")
+        if not order.traces:
+            # The program ends its work by itself, so there is no need to follow it.
+            sys.settrace(None)
+            clients.Watch.tracer = None
+        return order.file("stop")
 
     try:
-        run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
-        arguments = [run] if takes_run(program) else []
-        fault = Fault(order["fault"][0], Line(*order["fault"][1])) if order["fault"] else None
-        clients.Watch.commits_soon, clients.Watch.held = order["commits_soon"], order["held"]
-        if order["commits_soon"]:
+        order.run._is_stopping = lambda: os.path.exists(stop_file())
+        arguments = [order.run] if takes_run(program) else []
+        clients.Watch.commits_soon, clients.Watch.held = not order.keeps_timers, str(order.file("held"))
+        if not order.keeps_timers:
             _commit_soon()
-        clients.Watch.tracer = Tracer(events, traced, fault, order)
+        clients.Watch.tracer = Tracer(events, traced, order)
         clients.Watch.tracer.start()
     except Exception:
         give_up(events)

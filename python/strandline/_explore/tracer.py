@@ -19,7 +19,7 @@ import threading
 import traceback
 from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
 
 from strandline._explore import tasks
 from strandline._explore.schedule import Line
@@ -31,9 +31,24 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import CodeType, FrameType
 
+    from strandline._explore.run import Run
     from strandline._explore.schedule import Fault
 
 _LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
+
+
+class Order(NamedTuple):
+    """The request to start an instance of the program, with a fault at a line or without one."""
+
+    prefix: Path
+    run: Run
+    fault: Fault | None
+    traces: bool
+    keeps_timers: bool
+
+    def file(self, name: Literal["events", "output", "stack", "work", "stop", "held"]) -> Path:
+        """Return one of the files that the instance shares with the test."""
+        return self.prefix.with_suffix(f".{name}")
 
 
 class InjectedError(Exception):
@@ -54,13 +69,13 @@ def give_up(descriptor: int) -> NoReturn:
 class Tracer:
     """Traces the files outside the installed packages, and the files and folders in `also`."""
 
-    def __init__(self, events: int, also: Sequence[str], fault: Fault | None, order: dict[str, Any]) -> None:
+    def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
         """Report to the file descriptor `events`. If the order has no `traces`, only the work is followed."""
-        self._events, self._reports, self._servers = events, order["traces"], order["bootstrap_servers"]
-        self.work = Work(os.open(order["work"], os.O_WRONLY))
+        self._events, self._reports, self._servers = events, order.traces, order.run.bootstrap_servers
+        self.work = Work(os.open(order.file("work"), os.O_WRONLY))
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
-        self._fault = fault
+        self._fault = order.fault
         self._pid = os.getpid()
         self._is_traced = functools.cache(self._selects)
         self._functions: set[CodeType] = set()
@@ -113,8 +128,8 @@ class Tracer:
             return None
         if self._reports and code not in self._functions:
             self._functions.add(code)
-            lines = {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}
-            emit(self._events, "function", file=file, lines=sorted(lines))
+            for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
+                emit(self._events, "function", file=file, line=line)
         self.work.enters()
         return self._line
 

@@ -40,14 +40,14 @@ class Traffic:
         self.start = 0
         self.last = -1
         self.marks: dict[str, int] = {}
-        self.groups: set[str] = set()
         self.has_transactions = False
         self.last_produce = -1
         self._requests: dict[int, list[Request]] = {}
         self._open: list[Request] = []
         self._broken: set[int] = set()
+        self._taken: set[int] = set()
         # The first and the last request that has named each group.
-        self._used: dict[str, tuple[int, int]] = {}
+        self.groups: dict[str, tuple[int, int]] = {}
         self._fetches: list[int] = []
         self._fetched: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
@@ -79,9 +79,8 @@ class Traffic:
         if row.fault:
             self._broken.add(row.connection)
         if row.group_id is not None:
-            self.groups.add(row.group_id)
-            first, last = self._used.get(row.group_id, (row.number, 0))
-            self._used[row.group_id] = first, max(last, row.number)
+            first, last = self.groups.get(row.group_id, (row.number, 0))
+            self.groups[row.group_id] = first, max(last, row.number)
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
                 self._fetched.add((row.topic, row.partition))
@@ -111,9 +110,9 @@ class Traffic:
         """
         inputs = usual | self.inputs()
         usual_groups = {known.group_id for known in usual}
-        new = {group for group, (first, _) in self._used.items() if first > since} - usual_groups
+        new = {group for group, (first, _) in self.groups.items() if first > since} - usual_groups
         taken = {known.topic for known in inputs if known.group_id in new}
-        kept = new | {group for group in usual_groups if has_new_groups or self._used.get(group, (-1, -1))[1] > since}
+        kept = new | {group for group in usual_groups if has_new_groups or self.groups.get(group, (-1, -1))[1] > since}
         return frozenset(known for known in inputs if known.group_id in kept or known.topic not in taken)
 
     def topics(self) -> set[str]:
@@ -128,10 +127,13 @@ class Traffic:
         """Return the rows of the requests that can be points."""
         return [row for parts in self._requests.values() if parts[0].api in WRITES for row in parts]
 
-    def interrupted(self, fault: str) -> list[Request]:
-        """Return the first row of each request that got this fault. A response is only taken from a done request."""
-        rows = (parts[0] for parts in self._requests.values())
-        return [row for row in rows if row.fault == fault and (row.done or fault == "held")]
+    def take_interrupted(self, api: str, fault: str) -> int | None:
+        """Return the next request that got this fault, each only once. A response is only taken from a done request."""
+        for number, (row, *_) in self._requests.items():
+            if (row.api, row.fault) == (api, fault) and (row.done or fault == "held") and number not in self._taken:
+                self._taken.add(number)
+                return number
+        return None
 
     def has_in_flight(self, since: int) -> bool:
         """Return whether the broker is at work on a later write or join. One behind a fault may never be done."""

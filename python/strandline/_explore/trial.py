@@ -2,32 +2,37 @@
 
 The work is finished when `done` says so, or when the program's groups have committed their inputs to the end. The
 program is stopped once the broker has no request of it in flight. After a kill or a failure it is started again, as a
-supervisor would do it. Pauses are counted in ticks, which a busy machine delays as it delays the program.
+supervisor would do it.
+
+A run is a generator that yields to wait for a tick, so the test's thread supervises all runs. Ticks are the only clock,
+and a busy machine delays them as it delays the program.
 """
 
 from __future__ import annotations
 
+import asyncio
 import linecache
 import math
 import signal
-import time
-from collections import defaultdict
-from itertools import dropwhile
+from concurrent.futures import ThreadPoolExecutor
+from itertools import dropwhile, repeat, takewhile
 from typing import TYPE_CHECKING, Any
 
 from strandline._explore import offsets
 from strandline._explore.launcher import Instance
-from strandline._explore.rules import Course, Rules
+from strandline._explore.report import ExplorationError
+from strandline._explore.rules import Habits, Rules
 from strandline._explore.run import Run
-from strandline._explore.schedule import Commit, Line, for_one_instance
+from strandline._explore.schedule import Commit, Line, for_one_instance, name_of
+from strandline._explore.server import STACK
 from strandline._explore.story import REFUSAL, Step, of_requests, story
+from strandline._explore.tracer import Order
 from strandline._explore.traffic import EXPLORER, Input, Traffic
 from strandline._strandline import connect
 from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
-    import threading
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator, Iterator
     from pathlib import Path
 
     from strandline._explore.launcher import Launcher
@@ -35,15 +40,11 @@ if TYPE_CHECKING:
     from strandline._strandline import Cluster, RequestFault
 
 # How often a run is looked at, in seconds.
-_TICK = 0.02
+TICK = 0.02
 _RESTARTS = 5
 # The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
 _LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
 _AT_LINES = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
-
-
-class Cancelled(Exception):
-    """The exploration has ended."""
 
 
 class _Stuck(Exception):
@@ -53,38 +54,38 @@ class _Stuck(Exception):
 class Trial:
     """One run on a cluster of its own."""
 
-    def __init__(
-        self, cluster: Cluster, launcher: Launcher, folder: Path, rules: Rules, cancelled: threading.Event
-    ) -> None:
+    def __init__(self, cluster: Cluster, launcher: Launcher, folder: Path, rules: Rules, habits: Habits) -> None:
         """Prepare a run that keeps its files in `folder`; `close` must follow."""
         self._cluster, self._launcher, self._folder = cluster, launcher, folder
-        self._rules, self._cancelled = rules, cancelled
+        self._rules, self._habits = rules, habits
         (folder / "run").mkdir()
         self.run = Run(cluster.bootstrap_servers, folder / "run", _registry_of(cluster))
         self._broker = cluster.brokers[0]
         self._client = connect(cluster.bootstrap_servers, client_id=EXPLORER)
         self._admin = self._client.admin()
-        self._traffic = Traffic()
+        self.traffic = Traffic()
         self._instances: list[Instance] = []
         self._zombie: Instance | None = None
         self._replaced: Instance | None = None
         self._raised: Instance | None = None
-        self._pending: list[Fault] = []
+        self.pending: list[Fault] = []
         self._armed: dict[Fault, RequestFault] = {}
-        self._interrupted: set[int] = set()
         self._steps: list[Step] = []
         self._stalls: list[tuple[float, float]] = []
-        self._has_faults = self._is_cut = False
+        self.schedule: Schedule = ()
+        # Why the run has not ended, and whether the program has still ended in an orderly way on request.
+        self.stuck, self.has_yielded = "", False
+        # Whether it has committed its inputs to the end, and whether it got SIGTERM while it seemed to be working.
+        self.reaches_end = self.is_cut = False
         # The instance and the request after which a further fault could come.
         self._after = 0, -1
         self._failures = 0
         self._ended_at: list[offsets.Position] | None = None
         # These are sums of ticks. A silence has no progress, and a rest has no record in work either.
-        self._silence = self._rest = self._startup = self._longest_pause = 0.0
-        self._pace = rules.pace
-        self._finished_for: float | None = None
-        self._ticks = 0
-        self._began = self._progressed = time.monotonic()
+        self._silence = self._rest = self._startup = self.longest_pause = 0.0
+        self.pace = habits.pace
+        self._age = self._progressed_at = self._checked_at = 0.0
+        self._finished_at = math.inf
 
     def close(self) -> None:
         """Kill what is left of the program."""
@@ -92,278 +93,248 @@ class Trial:
             instance.signal(signal.SIGKILL)
         self._client.close()
 
-    def play(self, schedule: Schedule) -> Course:
-        """Run the program with these faults to its end."""
-        self._pending, self._has_faults = list(schedule), bool(schedule)
+    def play(self, schedule: Schedule) -> Iterator[None]:
+        """Run the program with these faults to its end. The caller waits for `TICK` after each item."""
+        self.schedule, self.pending = schedule, list(schedule)
         self._broker.record_requests()
-        stuck, has_yielded = "", False
         try:
-            self._start()
-            self._wait(self._step)
-            if self._traffic.has_transactions:
-                offsets.abort_transactions(self._admin)
-                self._wait(lambda: not offsets.has_open_transactions(self._admin))
+            for _ in self._supervise():
+                yield
+                self._tick()
         except _Stuck as reason:
-            stuck = self._explain(str(reason))
-            has_yielded = self._yields()
-        lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
-        for event in (event for instance in self._instances for event in instance.events if "file" in event):
-            lines[event["event"]].update((event["file"], line) for line in event.get("lines", [event.get("line")]))
-        return Course(
-            stuck=stuck,
-            is_reached=not self._pending,
-            story=self.story(),
-            points=self._points(),
-            inputs=self._inputs(),
-            written=self._traffic.written(),
-            read=frozenset(self._traffic.topics()).difference(self._traffic.written()),
-            reaches_end=not schedule and self._is_at_end(),
-            longest_pause=self._longest_pause,
-            lines=lines,
-            pace=self._pace,
-            unread=frozenset() if self._rules.done else self._rules.seeded - self._traffic.topics(),
-            is_cut=self._is_cut,
-            has_yielded=has_yielded,
-        )
+            yield from self._give_up(str(reason))
+        self.reaches_end = not schedule and self._is_at_end()
+
+    def ask(self, function: Callable[[Run], Any]) -> Any:
+        """Return the result of one of the test's functions, which may use a connection of the test's thread."""
+        try:
+            if asyncio._get_running_loop() is None:
+                return function(self.run)
+            # In the thread of an event loop the function could not call `asyncio.run`.
+            with ThreadPoolExecutor(1) as pool:
+                return pool.submit(function, self.run).result()
+        except Exception as error:
+            if not self.schedule:
+                raise
+            name = name_of(self.schedule)
+            lines = [f'the run with the schedule "{name}" cannot be judged: {type(error).__name__}: {error}']
+            lines += [f"  {number}. {step}" for number, step in enumerate(self.story(), 1)]
+            lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
+            raise ExplorationError("\n".join(lines)) from error
+
+    def events(self) -> list[dict[str, Any]]:
+        """Return what all instances have reported."""
+        return [event for instance in self._instances for event in instance.events]
 
     def story(self) -> list[str]:
         """Return what has happened so far."""
-        return story([*self._steps, *of_requests(self._traffic.writes(), self._stalls, len(self._inputs()) == 1)])
+        return story([*self._steps, *of_requests(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
-    def _yields(self) -> bool:
-        """Return whether a stuck program ends at `run.stopping`. It may have skipped a duplicate without a commit."""
-        current = self._instances[-1]
-        is_polling = self._living() == [current] and not (current.gets_sigterm or current.is_stopped)
-        if not (self._has_faults and is_polling) or self._traffic.has_transactions or current.has_record:
-            return False
-        current.stop()
-        until = time.monotonic() + self._rules.timeout
-        while current.exit_code is None and time.monotonic() < until and not self._cancelled.wait(_TICK):
-            current.poll()
-        return current.exit_code == 0
+    def _supervise(self) -> Iterator[None]:
+        self._start()
+        while (yield from self._apply_faults(self._instances[-1])) or not self._step(self._instances[-1]):
+            yield
+        offsets.abort_transactions(self._admin)
+        while offsets.has_open_transactions(self._admin):
+            yield
 
-    def _step(self) -> bool:
+    def _step(self, current: Instance) -> bool:
         """Act on what the last tick has shown. Return whether the run has ended."""
-        current = self._instances[-1]
-        if self._apply_faults(current):
-            return False
         # The stop may reach a program that is already ending because of the fault "raise".
         has_failed = bool(current.exit_code) and current is self._raised
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
-        if has_ended and (current.exit_code or (self._rules.reaches_end and not self._is_at_end())):
+        if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
             if not self._living():
                 return not self._restarts(current)
             # The second instance may have ended at a lock that the zombie holds, which does the work then.
             if self._replaced is not current:
-                self._replaced, last = current, current.output(1)[:200]
-                offsets.end_sessions(self._cluster, self._admin, self._traffic.groups)
-                self._note("fault", "the second instance " + (f"fails ({last})" if current.exit_code else "ends"))
-            if self._zombie is not None:
-                self._wake(self._zombie)
+                self._replaced = current
+                offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+                self._note("fault", f"the second instance {current.ending()}")
+            self._wake()
             has_ended = False
         if not self._living():
             return True
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
-            if self._is_settled(has_ended) or self._silence > 3 * (self._rules.quiet + self._startup):
-                self._wake(self._zombie)
+            if self._is_settled(has_ended) or self._silence > 3 * (self._habits.quiet + self._startup):
+                self._wake()
         elif any(not instance.is_stopped for instance in self._living()) and self._is_settled(has_ended):
             for instance in self._living():
                 instance.stop()
             self._progress()
-        # An exit that a tick has shown meanwhile is for the next step.
         return False
 
-    def _wake(self, zombie: Instance) -> None:
-        self._note("fault", "the first instance goes on")
-        zombie.signal(signal.SIGCONT)
-        self._zombie = None
+    def _wake(self) -> None:
+        if self._zombie is not None:
+            self._note("fault", "the first instance goes on")
+            self._zombie.signal(signal.SIGCONT)
+            self._zombie = None
 
     def _tick(self) -> None:
-        if self._cancelled.wait(_TICK):
-            raise Cancelled
         self._launcher.check()
         rules, current = self._rules, self._instances[-1]
         # Events are read first, so that their marks and the requests before an exit are known with them.
         events = [event for instance in self._instances for event in instance.poll()]
-        has_begun, produced = self._traffic.first_fetch() is not None, self._traffic.last_produce
-        has_requests = self._traffic.add(self._broker.requests(self._traffic.start))
-        works = self._traffic.last_produce > produced
+        has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
+        has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
+        works = self.traffic.last_produce > produced
         for event in events:
             if event["event"] == "poll":
-                self._steps.append(Step(self._traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
-            is_line = event["event"] == "line" and (
-                event["number"] == 1 or (event["file"], event["line"]) in rules.steady
-            )
-            works |= is_line or event["event"] in ("poll", "fault", "exit")
-        self._ticks += 1
-        self._startup += _TICK * (not has_begun)
+                self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
+            elif event["event"] == "line":
+                works |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
+            works |= event["event"] in ("poll", "fault", "exit")
+        self._age += TICK
+        self._startup += TICK * (not has_begun)
         if works or has_requests:
-            if has_begun and not (self._has_faults or current.is_stopped):
-                self._longest_pause = max(self._longest_pause, self._silence)
-                self._pace = max(self._pace, self._rest * works)
+            if has_begun and not (self.schedule or current.is_stopped):
+                self.longest_pause = max(self.longest_pause, self._silence)
+                self.pace = max(self.pace, self._rest * works)
             self._progress()
-        elif not self._traffic.has_in_flight(current.since):
-            self._silence += _TICK
-            self._rest = 0.0 if any(instance.has_record for instance in self._living()) else self._rest + _TICK
-        if self._finished_for is not None:
-            self._finished_for += _TICK
+        elif not self.traffic.has_in_flight(current.since):
+            self._silence += TICK
+            self._rest = 0.0 if any(instance.has_record for instance in self._living()) else self._rest + TICK
         # While the explorer delays the stop of a finished program, that program is not stuck.
-        is_waiting = self._finished_for is not None and not current.is_stopped
-        if time.monotonic() - self._progressed > rules.timeout + 2 * rules.quiet and not is_waiting:
+        is_waiting = self._finished_at < self._age and not current.is_stopped
+        if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
             raise _Stuck(f"it has made no progress for {rules.timeout:g} s")
-        if time.monotonic() - self._began > rules.longest:
+        if self._age > rules.longest:
             raise _Stuck(f"it has not finished after {rules.longest:g} s")
 
     def _progress(self) -> None:
         self._silence = self._rest = 0.0
-        self._progressed = time.monotonic()
-
-    def _wait(self, condition: Callable[[], bool]) -> None:
-        while not condition():
-            self._tick()
+        self._progressed_at = self._age
 
     def _living(self) -> list[Instance]:
         return [instance for instance in self._instances if instance.exit_code is None]
 
     def _inputs(self) -> frozenset[Input]:
-        if not self._has_faults:
-            return frozenset(self._traffic.inputs())
-        since = self._instances[-1].since if self._instances else -1
-        return self._traffic.current_inputs(self._rules.inputs, since, self._rules.has_new_groups)
+        if not self.schedule:
+            return frozenset(self.traffic.inputs())
+        since = self._instances[-1].since
+        return self.traffic.current_inputs(self._habits.inputs, since, self._habits.has_new_groups)
 
     def _now(self) -> int:
         """Return the number of the broker's last request."""
-        self._traffic.add(self._broker.requests(self._traffic.start))
-        return self._traffic.last
+        self.traffic.add(self._broker.requests(self.traffic.start))
+        return self.traffic.last
 
     def _note(self, kind: Any, text: str) -> None:
         self._steps.append(Step(self._now() + 0.5, kind, text))
         self._progress()
-        self._finished_for = None
+        self._finished_at = math.inf
 
     def _start(self) -> None:
         """Start an instance, and set the faults that it gets."""
-        faults = for_one_instance(tuple(self._pending))
+        faults = for_one_instance(tuple(self.pending))
+        at_responses = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
         for fault in faults:
-            if not isinstance(fault.point, Line) and fault not in self._armed:
-                self._arm(fault)
+            if isinstance(point := fault.point, Line) or fault in self._armed:
+                continue
+            interrupt = at_responses.get(fault.kind, self._broker.hold_requests)
+            # A commit that is sent again is the same point, so a pair may have it twice.
+            times = faults.count(fault)
+            if isinstance(point, Commit):
+                armed = interrupt(point.api, times, point.topic, partition=point.partition, min_offset=point.offset)
+            else:
+                armed = interrupt(point.api, times, skip=point.number - 1)
+            self._armed[fault] = armed
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
-        prefix = self._folder / str(len(self._instances))
-        self._instances.append(Instance(self._launcher, self.run, prefix, at_line, self._rules, self._now()))
-        self._progress()
-
-    def _arm(self, fault: Fault) -> None:
-        broker, point = self._broker, fault.point
-        assert not isinstance(point, Line)
-        interrupt = {"kill-after": broker.hold_responses, "lose": broker.lose_responses}.get(
-            fault.kind, broker.hold_requests
+        order = Order(
+            self._folder / str(len(self._instances)), self.run, at_line, self._rules.traces, self._habits.is_first
         )
-        # A commit that is sent again is the same point, so a pair may have it twice.
-        times = for_one_instance(tuple(self._pending)).count(fault)
-        if isinstance(point, Commit):
-            armed = interrupt(point.api, times, point.topic, partition=point.partition, min_offset=point.offset)
-        else:
-            armed = interrupt(point.api, times, skip=point.number - 1)
-        self._armed[fault] = armed
+        self._instances.append(Instance(self._launcher, order, self._now()))
 
-    def _apply_faults(self, current: Instance) -> bool:
+    def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
         """Complete the faults whose points were reached. Return whether there was one."""
         for fault, armed in self._armed.items():
             assert not isinstance(fault.point, Line)
-            rows = self._traffic.interrupted(_LABELS[fault.kind])
-            row = next(
-                (row for row in rows if row.api == fault.point.api and row.number not in self._interrupted), None
-            )
-            if row is None:
+            number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
+            if number is None:
                 continue
-            self._interrupted.add(row.number)
-            self._pending.remove(fault)
-            if fault.kind != "lose" or fault not in self._pending:
+            self.pending.remove(fault)
+            if fault.kind != "lose" or fault not in self.pending:
                 del self._armed[fault]
-            self._after = len(self._instances) - (fault.kind == "lose"), row.number
+            self._after = len(self._instances) - (fault.kind == "lose"), number
             if fault.kind == "refuse":
                 self._broker.fail_requests("Produce", REFUSAL, 1)
                 armed.end()
             elif fault.kind != "lose":
                 if fault.kind == "hold":
-                    current.held.touch()
-                    self._wait_quiet()
-                self._kill(current, "the program is killed")
+                    current.order.file("held").touch()
+                    yield from self._wait_quiet()
+                yield from self._kill(current)
             return True
-        event = next((event for event in current.events if event["event"] == "fault"), None)
-        if event is None or current.fault is None:
-            return False
-        fault, current.fault = current.fault, None
-        self._pending.remove(fault)
-        self._at_line(current, fault, event)
-        return True
+        if (event := current.latest.pop("fault", None)) and current.order.fault:
+            self.pending.remove(current.order.fault)
+            yield from self._at_line(current, current.order.fault, event)
+        return event is not None
 
-    def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> None:
+    def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
         assert isinstance(fault.point, Line)
         source = linecache.getline(event["file"], fault.point.line).strip()
         where = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
         action = "is slow in the await at" if event["awaits"] else _AT_LINES[fault.kind]
-        place = self._traffic.marks[event["mark"]]
+        place = self.traffic.marks[event["mark"]]
         self._steps.append(Step(place, "fault", f"the program {action} {where}"))
         self._after = len(self._instances), place
         if fault.kind == "zombie":
             if self._zombie is not None:
                 self._zombie.signal(signal.SIGCONT)
             self._zombie = current
-            offsets.end_sessions(self._cluster, self._admin, self._traffic.groups)
+            offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
             self._note("end", f"its session ends, and a second instance starts{self._position()}")
             self._start()
         elif fault.kind == "stall":
-            self._wait_quiet()
+            yield from self._wait_quiet()
             # If another thread goes on polling, the requests are the program's own.
             if not any(step.kind == "poll" and step.place > place for step in self._steps):
                 self._stalls.append((place, self._now()))
-            self._kill(current, "the program is killed")
+            yield from self._kill(current)
         elif fault.kind == "kill":
-            self._kill(current, None)
+            yield from self._kill(current, "it")
         else:
             self._raised = current
 
-    def _wait_quiet(self) -> None:
+    def _wait_quiet(self) -> Iterator[None]:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""
         self._progress()
         # A program that writes while it has no input is never quiet.
-        last = self._ticks + min(10 * self._rules.quiet, self._rules.timeout) / _TICK
-        self._wait(lambda: self._silence >= self._rules.quiet or self._ticks > last)
+        until = self._age + min(10 * self._habits.quiet, self._rules.timeout)
+        while self._silence < self._habits.quiet and self._age <= until:
+            yield
 
-    def _kill(self, current: Instance, text: str | None) -> None:
+    def _kill(self, current: Instance, subject: str = "the program is killed, and") -> Iterator[None]:
         current.signal(signal.SIGKILL)
         self._progress()
-        self._wait(lambda: current.exit_code is not None)
-        self._restart(text)
+        while current.exit_code is None:
+            yield
+        self._restart(subject)
 
-    def _restart(self, text: str | None) -> None:
-        offsets.end_sessions(self._cluster, self._admin, self._traffic.groups)
-        if self._traffic.has_transactions:
-            offsets.abort_transactions(self._admin)
-        self._note("end", f"{f'{text}, and' if text else 'it'} starts again{self._position()}")
+    def _restart(self, subject: str) -> None:
+        offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+        offsets.abort_transactions(self._admin)
+        self._note("end", f"{subject} starts again{self._position()}")
         self._start()
 
     def _restarts(self, current: Instance) -> bool:
         """Start a program again that has ended too early, and return whether it was."""
-        if current.exit_code == 0 and self._traffic.first_fetch(current.since) is not None:
+        if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
             # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
             before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
             if before == self._ended_at:
                 return False
-        if not self._has_faults:
+        if not self.schedule:
             raise _Stuck(f"it has ended with exit code {current.exit_code}")
         self._failures += 1
         if self._failures > _RESTARTS:
             raise _Stuck(f"it has ended {self._failures} times before its work was done")
-        self._restart(
-            "the program ends" if current.exit_code == 0 else f"the program fails ({current.output(1)[:200]})"
-        )
+        self._restart(f"the program {current.ending()}, and")
         return True
 
     def _position(self) -> str:
-        if self._rules.has_new_groups:
+        if self._habits.has_new_groups:
             return ""
         positions = offsets.positions(self._admin, self._inputs())
         if len(positions) == 1:
@@ -373,7 +344,7 @@ class Trial:
 
     def _is_at_end(self) -> bool:
         inputs = self._inputs()
-        if not inputs or not self._rules.topics <= {known.topic for known in inputs}:
+        if not inputs or not self._habits.topics <= {known.topic for known in inputs}:
             return False
         return not any(position.left for position in offsets.positions(self._admin, inputs))
 
@@ -381,35 +352,34 @@ class Trial:
         if self._rules.done is None:
             return self._is_at_end()
         # If work is lost, `done` may never be true.
-        is_over = self._has_faults and self._rest > 2 * (self._rules.quiet + self._pace) and self._is_at_end()
-        return bool(self._rules.done(self.run)) or is_over
+        is_over = bool(self.schedule) and self._rest > 2 * (self._habits.quiet + self.pace) and self._is_at_end()
+        return bool(self.ask(self._rules.done)) or is_over
 
     def _is_settled(self, has_ended: bool) -> bool:
         """Return whether the work is finished, and the program has rested for longer than it ever does at its work."""
         rules, current = self._rules, self._instances[-1]
         # A new instance may have work although its offsets are at the end, if it keeps positions of its own.
-        is_starting = self._traffic.first_fetch(current.since) is None and self._traffic.first_fetch() is not None
+        is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
         if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
             return False
         # Reading the offsets takes several requests, and they seldom change without progress.
-        if self._ticks % 16 == 0 or self._silence == 2 * _TICK:
-            is_finished = has_ended or self._is_finished()
-            self._finished_for = (self._finished_for or 0.0) if is_finished else None
-            # The commit that has finished the work may be newer than the known requests, and the rest begins with it.
-            self._tick()
-        if self._finished_for is None:
+        if self._age - self._checked_at > 16 * TICK or self._silence == TICK:
+            self._checked_at = self._age
+            self._finished_at = min(self._finished_at, self._age) if has_ended or self._is_finished() else math.inf
+        # The commit that has finished the work may be newer than the known requests, so one more tick must follow.
+        if self._finished_at >= self._age:
             return False
         # Unlike `run.stopping`, SIGTERM may end a program in the middle of what no offset shows.
         is_signalled = any(instance.gets_sigterm for instance in self._living()) and self._zombie is None
-        pause = 1.5 * self._pace + (2 * rules.quiet if is_signalled or rules.is_first else _TICK)
+        pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
         if self._rest >= pause:
             return has_ended or self._is_finished()
-        is_patient = is_signalled and not rules.is_never_idle
-        is_overdue = self._finished_for > pause + (rules.timeout if is_patient else rules.quiet)
-        self._is_cut |= is_patient and is_overdue
+        is_patient = is_signalled and not self._habits.is_never_idle
+        is_overdue = self._age - self._finished_at > pause + (rules.timeout if is_patient else self._habits.quiet)
+        self.is_cut |= is_patient and is_overdue
         return is_overdue
 
-    def _points(self) -> list[Point]:
+    def points(self) -> list[Point]:
         """Return the points of the instance that would get a further fault, from its first record on."""
         at, after = self._after
         if at == len(self._instances):
@@ -417,14 +387,14 @@ class Trial:
         instance, events = self._instances[at], self._instances[at].events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
-            earlier = [event for event in polls if self._traffic.marks[event["mark"]] < after]
+            earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
             events = list(dropwhile(lambda event: [event] != (earlier[-1:] or polls[:1]), events))
         until = self._instances[at + 1].since if at + 1 < len(self._instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
-        return [*lines, *self._traffic.points(instance.since, until, after)]
+        return [*lines, *self.traffic.points(instance.since, until, after)]
 
-    def _explain(self, reason: str) -> str:
-        """Return why the run is stuck, with the offsets, the stack and the output of the program."""
+    def _give_up(self, reason: str) -> Iterator[None]:
+        """Note why the run is stuck, with the offsets, the stack and the output of the program."""
         current = (self._living() or self._instances)[-1]
         lines = [reason + (", although it was requested to stop" if current.is_stopped else "")]
         lines += [
@@ -432,10 +402,19 @@ class Trial:
             for name, offset, left in offsets.positions(self._admin, self._inputs())
             if left
         ]
-        output = current.output()
-        if stack := current.stack():
-            lines += ["its stack:", stack]
-        return "\n".join([*lines, "its output ends with:", output] if output else lines)
+        ticks = math.ceil(min(self._rules.timeout, self._age) / TICK)
+        if not self._launcher.is_command and current.exit_code is None:
+            current.signal(STACK, group=False)
+            yield from takewhile(lambda _: not current.stack(), repeat(None, ticks))
+            yield
+            lines += ["its stack:", current.stack()]
+        self.stuck = "\n".join([*lines, "its output ends with:", output] if (output := current.output()) else lines)
+        # A program that still polls may only have skipped a duplicate without a commit.
+        is_polling = self._living() == self._instances[-1:] and not (current.gets_sigterm or current.is_stopped)
+        if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
+            current.stop()
+            yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))
+            self.has_yielded = current.exit_code == 0
 
 
 def _registry_of(cluster: Cluster) -> str | None:
