@@ -6,6 +6,7 @@ any length. For the same reason `flush(timeout)` of confluent-kafka times out at
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import os
@@ -114,10 +115,16 @@ def _confluent(module: Any) -> None:
     module.Consumer, module.Producer = Consumer, Producer
 
 
+def _uvloop(module: Any) -> None:
+    """Make uvloop create the event loop of asyncio, because only that loop can run inside a stalled task."""
+    module.Loop = asyncio.SelectorEventLoop
+
+
 _WRAPPERS: dict[str, Callable[[Any], None]] = {
     "confluent_kafka.cimpl": _confluent,
     "kafka": lambda module: _with_keywords(module.KafkaConsumer, "poll", "__next__"),
     "aiokafka": lambda module: _with_keywords(module.AIOKafkaConsumer, "getone", "getmany"),
+    "uvloop": _uvloop,
 }
 
 

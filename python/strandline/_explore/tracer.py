@@ -28,6 +28,7 @@ from strandline._explore.traffic import EXPLORER
 from strandline._explore.work import Work, actor
 
 if TYPE_CHECKING:
+    from asyncio import Task
     from collections.abc import Callable, Sequence
     from types import CodeType, FrameType
 
@@ -85,7 +86,7 @@ class Tracer:
         self._idle: set[tuple[str, int]] = set()
         self._marks = itertools.count()
         # The task that stalls when it next calls a library that can suspend it.
-        self._slow_task: object = None
+        self._slow_task: Task[Any] | None = None
 
     def polled(self, consumer: object, records: list[str]) -> None:
         """Note the records that a poll returns."""
@@ -109,8 +110,6 @@ class Tracer:
 
     def start(self) -> None:
         """Trace this thread and all new ones."""
-        if self._fault and self._fault.kind == "stall":
-            tasks.prepare()
         threading.settrace(self._call)
         sys.settrace(self._call)
 
@@ -120,8 +119,7 @@ class Tracer:
         if self._slow_task is not None and not is_traced and actor() is self._slow_task:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
-                self._slow_task = None
-                tasks.stall()
+                tasks.stall(self._slow_task)
         # A comprehension would count the line that contains it again, but only before Python 3.12. A process that the
         # program forks has no points.
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
