@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Literal
 
 from strandline._arguments import convert
 from strandline._explore import comparison, offsets
-from strandline._explore.explorer import Explorer, Options, unfinished
+from strandline._explore.explorer import Explorer, Options
 from strandline._explore.judge import EXPECTATIONS
 from strandline._explore.launcher import Launcher
 from strandline._explore.report import ExplorationError, Finding, Report, Result
@@ -226,7 +226,7 @@ def replay(
                 for _ in trial.play(()):
                     time.sleep(TICK)
             if trial.stuck:
-                raise unfinished(f"the {name} version", trial.stuck)
+                raise ExplorationError(f"the {name} version does not finish without any fault: {trial.stuck}")
             written.update(trial.traffic.written())
             read.update(trial.traffic.topics().difference(trial.traffic.written()))
             for reason in early_ends(f"the {name} version", rules, [trial]):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -32,9 +31,11 @@ class Watch:
     """What an instance sets for the wrappers, which its fork server has installed."""
 
     tracer: Tracer | None = None
-    commits_soon = False
-    held = ""
-    """The file that exists while the broker holds a Produce."""
+
+
+def _short_timer(key: str) -> dict[str, int]:
+    """Return the config that shortens the interval of auto-commit, unless the instance keeps its timers."""
+    return {key: 50} if Watch.tracer and not Watch.tracer.order.keeps_timers else {}
 
 
 def _names(value: Any) -> list[str]:
@@ -84,7 +85,7 @@ def _with_keywords(kind: Any, *polls: str) -> None:
     create = kind.__init__
 
     def hastened(self: object, *topics: str, **config: Any) -> None:
-        create(self, *topics, **config | ({"auto_commit_interval_ms": 50} if Watch.commits_soon else {}))
+        create(self, *topics, **config | _short_timer("auto_commit_interval_ms"))
 
     kind.__init__ = functools.wraps(create)(hastened)
     _watch(kind, *polls)
@@ -94,19 +95,15 @@ def _confluent(module: Any) -> None:
     """Replace the classes of confluent-kafka, which cannot be changed, by subclasses."""
 
     class Consumer(module.Consumer):  # type: ignore[misc]
-        def __init__(self, *configs: Any, **options: Any) -> None:
-            if Watch.commits_soon and configs:
-                configs = ({**configs[0], "auto.commit.interval.ms": 50}, *configs[1:])
-            elif Watch.commits_soon:
-                options["auto.commit.interval.ms"] = 50
-            super().__init__(*configs, **options)
+        def __init__(self, config: Any = (), /, **options: Any) -> None:
+            super().__init__(dict(config, **options) | _short_timer("auto.commit.interval.ms"))
 
     class Producer(module.Producer):  # type: ignore[misc]
         def flush(self, timeout: float | None = -1) -> Any:
-            if timeout is None or timeout <= 0:
+            if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
-            until = time.monotonic() + timeout
-            while (left := super().flush(min(timeout, INTERVAL))) and not os.path.exists(Watch.held):
+            until, held = time.monotonic() + timeout, Watch.tracer.order.file("held")
+            while (left := super().flush(min(timeout, INTERVAL))) and not held.exists():
                 if time.monotonic() >= until:
                     break
             return left

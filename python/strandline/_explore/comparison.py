@@ -54,7 +54,7 @@ def differences(
     is_mixed = len({(one.topic, one.partition) for one in read}) > 1
     ordered = {one.key for one in read} - _spread_keys(read) if is_mixed else None
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
-        if _partitions(new, topic) == _partitions(old, topic) == 1 and not is_mixed:
+        if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
             continue
         ours, theirs = committed(new.bootstrap_servers, topic), committed(old.bootstrap_servers, topic)
         ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
@@ -122,13 +122,9 @@ def _remove(document: Any, path: list[str]) -> None:
         document.pop(path[0], None)
 
 
-def _partitions(cluster: Cluster, topic: str) -> int:
-    return len(cluster.admin().describe_topics([topic])[0].partitions)
-
-
 def _rewrite(cluster: Cluster, topic: str, messages: Sequence[Message], keys: Mapping[int, bytes]) -> None:
     """Create a topic again with the same records, of which those with an index in `keys` get that key."""
-    partitions = _partitions(cluster, topic)
+    partitions = cluster.topic(topic).num_partitions
     own = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
     config = {entry.name: entry.value for entry in own if entry.value is not None and not entry.read_only}
     cluster.admin().delete_topics([topic])

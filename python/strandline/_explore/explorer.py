@@ -67,13 +67,6 @@ class _Played(NamedTuple):
     result: Result
 
 
-def unfinished(name: str, stuck: str) -> ExplorationError:
-    """Return the error for a program that does not end although it gets no fault."""
-    advice = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
-    needs_advice = stuck.startswith("it has made no progress") and "requested to stop" not in stuck
-    return ExplorationError(f"{name} does not finish without any fault: {stuck}{advice * needs_advice}")
-
-
 class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
@@ -151,7 +144,7 @@ class Explorer:
                 if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
                     trial.stuck = ""
             work = self._expected if trial.stuck else self._work(trial)
-        for event in trial.events():
+        for event in (event for instance in trial.instances for event in instance.events):
             if "line" in event:
                 self._lines[event["event"]].add((event["file"], event["line"]))
         lost, doubled = judge.without(self._expected, work), judge.without(work, self._expected)
@@ -159,16 +152,16 @@ class Explorer:
         yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
 
     def _work(self, trial: Trial) -> list[object]:
-        if self._options.outcome is None:
+        if (outcome := self._options.outcome) is None:
             messages = (message for topic in trial.traffic.written() for message in trial.run.messages(topic))
             return [Written(message.topic, message.key, message.value) for message in messages]
-        return list(trial.ask(self._items))
 
-    def _items(self, run: Run) -> list[object]:
-        assert self._options.outcome is not None
-        work = self._options.outcome(run)
-        self._is_outcome_a_set |= isinstance(work, AbstractSet)
-        return judge.items_of(work)
+        def items(run: Run) -> list[object]:
+            work = outcome(run)
+            self._is_outcome_a_set |= isinstance(work, AbstractSet)
+            return judge.items_of(work)
+
+        return list(trial.ask(items))
 
     def _add_doubts(self, points: search.Points) -> None:
         """Add what no run has covered, and what makes a report without findings doubtful."""
@@ -198,7 +191,7 @@ class Explorer:
             self._patience = 4 * (time.monotonic() - began)
             trials = [played.trial for played in plain]
             if stuck := [trial.stuck for trial in trials if trial.stuck]:
-                raise unfinished("the program", stuck[0])
+                raise ExplorationError(f"the program does not finish without any fault: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = plain[0].work
@@ -281,17 +274,14 @@ class Explorer:
 
     def _repeat_one(self, schedule: Schedule) -> None:
         results = self._repeats(schedule)
-        if all(result.verdict == "not reached" for result in results):
+        if not (reached := [result for result in results if result.verdict != "not reached"]):
             raise ExplorationError(
                 f'the program does not reach the points of the schedule "{name_of(schedule)}": '
                 "if its lines have moved, explore it without schedule="
             )
-        first = next(filter(self._fails, results), None)
-        if first is None:
-            self._report.results.append(next(result for result in results if result.verdict != "not reached"))
-        else:
-            finding = self._finding(schedule, first, results)
-            self._report.results.append(finding.result)
+        finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
+        self._report.results.append(finding.result)
+        if finding.failed:
             (self._report.doubts if self._is_allowed(finding) else self._report.findings).append(finding)
         self._report.not_tried.append("all other schedules, because schedule= is given")
 

@@ -62,14 +62,10 @@ def end_sessions(cluster: Cluster, admin: Admin, groups: Iterable[str]) -> None:
                     cluster.end_session(group_id, member.member_id)
 
 
-def abort_transactions(admin: Admin) -> None:
-    """Abort all open transactions, as their timeouts would."""
+def abort_transactions(admin: Admin) -> bool:
+    """Abort all open transactions, as their timeouts would. Return whether one still lacks its markers."""
     for transaction in admin.list_transactions(["Ongoing"]):
         admin.abort_transaction(transaction.transactional_id)
-
-
-def has_open_transactions(admin: Admin) -> bool:
-    """Return whether a transaction still lacks markers, so that readers with read_committed stop before it."""
     return bool(admin.list_transactions(["Ongoing", "PrepareCommit", "PrepareAbort"]))
 
 

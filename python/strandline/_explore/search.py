@@ -66,12 +66,10 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     ).difference(idle)
     files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
     varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
-    points: list[Point] = []
-    for point in dict.fromkeys(chain.from_iterable(runs)):
-        if isinstance(point, Nth) and point not in shared:
-            varying.append(str(point))
-        elif point in shared or not (isinstance(point, Line) and point.has_record):
-            points.append(point)
+    # A commit of only some runs is still a point, because a commit of a later offset reaches it too.
+    seen = dict.fromkeys(chain.from_iterable(runs))
+    varying += [str(point) for point in seen if isinstance(point, Nth) and point not in shared]
+    points = [point for point in seen if point in shared or isinstance(point, Commit)]
     return Points(named(points, files, steady), files, steady, frozenset((files[a], b) for a, b in working), varying)
 
 

@@ -189,7 +189,6 @@ def _be_instance(program: Any, order: Order, traced: list[str], server: int) -> 
     try:
         order.run._is_stopping = lambda: os.path.exists(stop_file())
         arguments = [order.run] if takes_run(program) else []
-        clients.Watch.commits_soon, clients.Watch.held = not order.keeps_timers, str(order.file("held"))
         if not order.keeps_timers:
             _commit_soon()
         clients.Watch.tracer = Tracer(events, traced, order)

@@ -72,7 +72,7 @@ class Tracer:
 
     def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
         """Report to the file descriptor `events`. If the order has no `traces`, only the work is followed."""
-        self._events, self._reports, self._servers = events, order.traces, order.run.bootstrap_servers
+        self._events, self.order = events, order
         self.work = Work(os.open(order.file("work"), os.O_WRONLY))
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
@@ -93,14 +93,14 @@ class Tracer:
         if os.getpid() != self._pid:
             return
         self.work.polled(consumer, bool(records))
-        if records and self._reports:
+        if records and self.order.traces:
             self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
 
     def _mark(self, event: str, **values: object) -> None:
         """Report an event, and give it a place in the broker's list by a request whose client id names it."""
         if (number := next(self._marks)) > 10 * MOST_HITS and event == "poll":
             return
-        host, _, port = self._servers.rpartition(":")
+        host, _, port = self.order.run.bootstrap_servers.rpartition(":")
         name = f"{EXPLORER} {self._pid} {number}".encode()
         with socket.create_connection((host, int(port))) as broker:
             # This is ApiVersions in version 0.
@@ -124,7 +124,7 @@ class Tracer:
         # program forks has no points.
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
-        if self._reports and code not in self._functions:
+        if self.order.traces and code not in self._functions:
             self._functions.add(code)
             for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
                 emit(self._events, "function", file=file, line=line)
@@ -142,7 +142,7 @@ class Tracer:
         if os.getpid() != self._pid:
             return self._line
         try:
-            if event == "line" and self._reports:
+            if event == "line" and self.order.traces:
                 self._at_line(frame)
             elif event == "return":
                 self.work.leaves()

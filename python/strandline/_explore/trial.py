@@ -15,6 +15,7 @@ import linecache
 import math
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import dropwhile, repeat, takewhile
 from typing import TYPE_CHECKING, Any
 
@@ -42,13 +43,14 @@ if TYPE_CHECKING:
 # How often a run is looked at, in seconds.
 TICK = 0.02
 _RESTARTS = 5
+_NEEDS_DONE = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
 # The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
 _LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
 _AT_LINES = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
 
 
 class _Stuck(Exception):
-    """The run cannot end; the argument says why."""
+    """The run cannot end; the arguments are the reason, and advice if there is any."""
 
 
 class Trial:
@@ -59,12 +61,14 @@ class Trial:
         self._cluster, self._launcher, self._folder = cluster, launcher, folder
         self._rules, self._habits = rules, habits
         (folder / "run").mkdir()
-        self.run = Run(cluster.bootstrap_servers, folder / "run", _registry_of(cluster))
+        self.run = Run(cluster.bootstrap_servers, folder / "run")
+        with suppress(InvalidRequestError):
+            self.run.schema_registry_url = cluster.schema_registry_url
         self._broker = cluster.brokers[0]
         self._client = connect(cluster.bootstrap_servers, client_id=EXPLORER)
         self._admin = self._client.admin()
         self.traffic = Traffic()
-        self._instances: list[Instance] = []
+        self.instances: list[Instance] = []
         self._zombie: Instance | None = None
         self._replaced: Instance | None = None
         self._raised: Instance | None = None
@@ -102,7 +106,7 @@ class Trial:
                 yield
                 self._tick()
         except _Stuck as reason:
-            yield from self._give_up(str(reason))
+            yield from self._give_up(*reason.args)
         self.reaches_end = not schedule and self._is_at_end()
 
     def ask(self, function: Callable[[Run], Any]) -> Any:
@@ -122,20 +126,15 @@ class Trial:
             lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
             raise ExplorationError("\n".join(lines)) from error
 
-    def events(self) -> list[dict[str, Any]]:
-        """Return what all instances have reported."""
-        return [event for instance in self._instances for event in instance.events]
-
     def story(self) -> list[str]:
         """Return what has happened so far."""
         return story([*self._steps, *of_requests(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
     def _supervise(self) -> Iterator[None]:
         self._start()
-        while (yield from self._apply_faults(self._instances[-1])) or not self._step(self._instances[-1]):
+        while (yield from self._apply_faults(self.instances[-1])) or not self._step(self.instances[-1]):
             yield
-        offsets.abort_transactions(self._admin)
-        while offsets.has_open_transactions(self._admin):
+        while self.traffic.has_transactions and offsets.abort_transactions(self._admin):
             yield
 
     def _step(self, current: Instance) -> bool:
@@ -173,9 +172,9 @@ class Trial:
 
     def _tick(self) -> None:
         self._launcher.check()
-        rules, current = self._rules, self._instances[-1]
+        rules, current = self._rules, self.instances[-1]
         # Events are read first, so that their marks and the requests before an exit are known with them.
-        events = [event for instance in self._instances for event in instance.poll()]
+        events = [event for instance in self.instances for event in instance.poll()]
         has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
         has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
         works = self.traffic.last_produce > produced
@@ -198,7 +197,8 @@ class Trial:
         # While the explorer delays the stop of a finished program, that program is not stuck.
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
-            raise _Stuck(f"it has made no progress for {rules.timeout:g} s")
+            advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
+            raise _Stuck(f"it has made no progress for {rules.timeout:g} s", advice)
         if self._age > rules.longest:
             raise _Stuck(f"it has not finished after {rules.longest:g} s")
 
@@ -207,12 +207,12 @@ class Trial:
         self._progressed_at = self._age
 
     def _living(self) -> list[Instance]:
-        return [instance for instance in self._instances if instance.exit_code is None]
+        return [instance for instance in self.instances if instance.exit_code is None]
 
     def _inputs(self) -> frozenset[Input]:
         if not self.schedule:
             return frozenset(self.traffic.inputs())
-        since = self._instances[-1].since
+        since = self.instances[-1].since
         return self.traffic.current_inputs(self._habits.inputs, since, self._habits.has_new_groups)
 
     def _now(self) -> int:
@@ -241,10 +241,9 @@ class Trial:
                 armed = interrupt(point.api, times, skip=point.number - 1)
             self._armed[fault] = armed
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
-        order = Order(
-            self._folder / str(len(self._instances)), self.run, at_line, self._rules.traces, self._habits.is_first
-        )
-        self._instances.append(Instance(self._launcher, order, self._now()))
+        prefix = self._folder / str(len(self.instances))
+        order = Order(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
+        self.instances.append(Instance(self._launcher, order, self._now()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
         """Complete the faults whose points were reached. Return whether there was one."""
@@ -256,7 +255,7 @@ class Trial:
             self.pending.remove(fault)
             if fault.kind != "lose" or fault not in self.pending:
                 del self._armed[fault]
-            self._after = len(self._instances) - (fault.kind == "lose"), number
+            self._after = len(self.instances) - (fault.kind == "lose"), number
             if fault.kind == "refuse":
                 self._broker.fail_requests("Produce", REFUSAL, 1)
                 armed.end()
@@ -278,10 +277,9 @@ class Trial:
         action = "is slow in the await at" if event["awaits"] else _AT_LINES[fault.kind]
         place = self.traffic.marks[event["mark"]]
         self._steps.append(Step(place, "fault", f"the program {action} {where}"))
-        self._after = len(self._instances), place
+        self._after = len(self.instances), place
         if fault.kind == "zombie":
-            if self._zombie is not None:
-                self._zombie.signal(signal.SIGCONT)
+            self._wake()
             self._zombie = current
             offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
             self._note("end", f"its session ends, and a second instance starts{self._position()}")
@@ -314,7 +312,8 @@ class Trial:
 
     def _restart(self, subject: str) -> None:
         offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
-        offsets.abort_transactions(self._admin)
+        if self.traffic.has_transactions:
+            offsets.abort_transactions(self._admin)
         self._note("end", f"{subject} starts again{self._position()}")
         self._start()
 
@@ -357,7 +356,7 @@ class Trial:
 
     def _is_settled(self, has_ended: bool) -> bool:
         """Return whether the work is finished, and the program has rested for longer than it ever does at its work."""
-        rules, current = self._rules, self._instances[-1]
+        rules, current = self._rules, self.instances[-1]
         # A new instance may have work although its offsets are at the end, if it keeps positions of its own.
         is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
         if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
@@ -382,20 +381,20 @@ class Trial:
     def points(self) -> list[Point]:
         """Return the points of the instance that would get a further fault, from its first record on."""
         at, after = self._after
-        if at == len(self._instances):
+        if at == len(self.instances):
             return []
-        instance, events = self._instances[at], self._instances[at].events
+        instance, events = self.instances[at], self.instances[at].events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
             earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
             events = list(dropwhile(lambda event: [event] != (earlier[-1:] or polls[:1]), events))
-        until = self._instances[at + 1].since if at + 1 < len(self._instances) else math.inf
+        until = self.instances[at + 1].since if at + 1 < len(self.instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
         return [*lines, *self.traffic.points(instance.since, until, after)]
 
-    def _give_up(self, reason: str) -> Iterator[None]:
+    def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
         """Note why the run is stuck, with the offsets, the stack and the output of the program."""
-        current = (self._living() or self._instances)[-1]
+        current = (self._living() or self.instances)[-1]
         lines = [reason + (", although it was requested to stop" if current.is_stopped else "")]
         lines += [
             f"{name.topic}[{name.partition}] is committed up to offset {offset}, and has {left} more to read"
@@ -408,17 +407,12 @@ class Trial:
             yield from takewhile(lambda _: not current.stack(), repeat(None, ticks))
             yield
             lines += ["its stack:", current.stack()]
-        self.stuck = "\n".join([*lines, "its output ends with:", output] if (output := current.output()) else lines)
+        if output := current.output():
+            lines += ["its output ends with:", output]
+        self.stuck = "\n".join(lines) + advice
         # A program that still polls may only have skipped a duplicate without a commit.
-        is_polling = self._living() == self._instances[-1:] and not (current.gets_sigterm or current.is_stopped)
+        is_polling = self._living() == self.instances[-1:] and not (current.gets_sigterm or current.is_stopped)
         if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
             current.stop()
             yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))
             self.has_yielded = current.exit_code == 0
-
-
-def _registry_of(cluster: Cluster) -> str | None:
-    try:
-        return cluster.schema_registry_url
-    except InvalidRequestError:
-        return None
