@@ -115,6 +115,9 @@ def _confluent(module: Any) -> None:
 def _uvloop(module: Any) -> None:
     """Make uvloop create the event loop of asyncio, because only that loop can run inside a stalled task."""
     module.Loop = asyncio.SelectorEventLoop
+    if sys.version_info < (3, 14):
+        # That loop cannot start a subprocess under the policy of uvloop.
+        module.EventLoopPolicy, module.install = asyncio.DefaultEventLoopPolicy, lambda: None
 
 
 _WRAPPERS: dict[str, Callable[[Any], None]] = {

@@ -48,12 +48,27 @@ async def auto_commits(run: Run, save) -> None:
             await save(run.folder / message.value.decode())  # saves
 
 
+def on_uvloop(run: Run, save) -> None:
+    import uvloop
+
+    async def main() -> None:
+        await (await asyncio.create_subprocess_exec("true")).wait()
+        await auto_commits(run, save)
+
+    asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+    uvloop.run(main())
+
+
 @pytest.mark.parametrize(
-    ("save", "line", "verdict"),
-    [(in_thread, "dispatches", "lost"), (in_thread, "saves", "lost"), (at_once, "saves", "clean")],
+    ("program", "save", "line", "verdict"),
+    [
+        (on_uvloop, in_thread, "dispatches", "lost"),
+        (auto_commits, in_thread, "saves", "lost"),
+        (auto_commits, at_once, "saves", "clean"),
+    ],
 )
-def test_a_task_stalls_before_its_work_if_it_can_be_suspended(save: object, line: str, verdict: str) -> None:
-    [result] = explore(partial(auto_commits, save=save), schedule=at("stall", line), **OPTIONS).results
+def test_a_task_stalls_before_its_work_if_it_can_be_suspended(program, save, line: str, verdict: str) -> None:
+    [result] = explore(partial(program, save=save), schedule=at("stall", line), **OPTIONS).results
     assert (result.verdict, result.lost) == (verdict, ["order 0"] if verdict == "lost" else [])
 
 
