@@ -18,6 +18,7 @@ import sysconfig
 import threading
 import traceback
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
 
@@ -54,6 +55,17 @@ class Order(NamedTuple):
 
 class InjectedError(Exception):
     """The exception of the fault "raise"."""
+
+
+def _injected() -> type[Exception]:
+    """Return an `InjectedError` that is also the `OperationalError` of each imported database driver (PEP 249)."""
+    kind = InjectedError
+    for module in list(sys.modules.values()):
+        # `getattr` could import a lazy module. Python refuses two base classes with different layouts.
+        with suppress(AttributeError, KeyError, TypeError):
+            if "apilevel" in (names := object.__getattribute__(module, "__dict__")):
+                kind = type(kind.__name__, (kind, names["OperationalError"]), {})
+    return kind
 
 
 def emit(descriptor: int, event: str, **values: object) -> None:
@@ -187,6 +199,6 @@ class Tracer:
         elif fault.kind == "raise":
             # Python stops tracing this thread, so the returns of its functions are not seen.
             self.work.ends(actor())
-            raise InjectedError("the explorer raises this, as a failed write would")
+            raise _injected()("the explorer raises this, as a failed write would")
         else:
             os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import uuid
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -396,6 +396,21 @@ def test_an_exception_never_skips_the_end_of_a_with_block() -> None:
     assert explore(saves_under_a_lock, schedule=entered, **OPTIONS).results[0].verdict == "clean"
     with pytest.raises(ExplorationError, match="does not reach"):
         explore(saves_under_a_lock, schedule=entered.replace("#1", "#2"), **OPTIONS)
+
+
+def swallows(run: Run, error: type[Exception]) -> None:
+    config = {**run.consumer_config("strandline"), "enable_auto_commit": False, "stop_at_end": True}
+    with sl.Consumer(config.pop("bootstrap_servers"), "orders", group_id="billing", **config) as consumer:
+        for message in consumer:
+            with suppress(error):
+                shop.save(run, message.value)  # may fail
+            consumer.commit(message)
+
+
+@pytest.mark.parametrize(("error", "verdict"), [(sqlite3.Error, "lost"), (sqlite3.IntegrityError, "clean")])
+def test_a_swallowed_database_error_is_a_loss_unless_it_means_a_duplicate(error: type[Exception], verdict: str) -> None:
+    [result] = explore(partial(swallows, error=error), schedule=at("raise", "may fail"), **OPTIONS).results
+    assert result.verdict == verdict, result
 
 
 def streams(run: Run) -> None:
