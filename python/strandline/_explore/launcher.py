@@ -112,9 +112,8 @@ class Launcher:
                 env={**os.environ, INSIDE: "1"},
                 start_new_session=True,
             )
-        self.send(
-            (os.getpid(), list(map(os.path.abspath, sys.path)), modules, pickled, [*files, *map(os.fspath, traced)])
-        )
+        files += [os.fspath(path) for path in traced]
+        self.send((os.getpid(), [os.path.abspath(path) for path in sys.path], modules, pickled, files))
 
     def wait_ready(self) -> None:
         """Wait until the server has imported the program."""

@@ -44,7 +44,7 @@ class Habits:
         # interval of a timer that the other runs have shortened.
         self.quiet = _QUIET + 1.25 * min((trial.longest_pause for trial in plain[1:]), default=0.0)
         # The longest time that it rests before it goes on with its work, as when it fills a buffer.
-        self.pace = plain[0].pace if plain else 0.0
+        self.pace: float = plain[0].pace if plain else 0.0
         inputs = {known for trial in plain for known in trial.traffic.inputs()}
         # The inputs of the groups that have the same id in each run, and the topics that any group reads.
         self.inputs = frozenset(one for one in inputs if all(one.group_id in trial.traffic.groups for trial in plain))

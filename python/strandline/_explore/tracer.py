@@ -59,7 +59,7 @@ class InjectedError(Exception):
 
 def _injected() -> type[Exception]:
     """Return an `InjectedError` that is also the `OperationalError` of each imported database driver (PEP 249)."""
-    kind = InjectedError
+    kind: type = InjectedError
     for module in list(sys.modules.values()):
         # `getattr` could import a lazy module. Python refuses two base classes with different layouts.
         with suppress(AttributeError, KeyError, TypeError):
