@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,6 +77,8 @@ class Explorer:
         self._seeded, self._launcher, self._folder = seeded, launcher, folder
         self._rules, self._options = rules, options
         self._habits = Habits()
+        # Closing a cluster in the test's thread would delay the other runs.
+        self._closer = ThreadPoolExecutor(options.workers, "strandline-explore")
         self._report = Report(options.expect)
         self._expected: list[object] = []
         self._is_outcome_a_set = False
@@ -87,11 +90,12 @@ class Explorer:
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
         began = time.monotonic()
-        points = self._learn()
-        if self._options.schedule is None:
-            self._search(points)
-        else:
-            self._repeat_one(self._options.schedule)
+        with self._closer:
+            points = self._learn()
+            if self._options.schedule is None:
+                self._search(points)
+            else:
+                self._repeat_one(self._options.schedule)
         self._add_doubts(points)
         self._report.seconds = time.monotonic() - began
         return self._report
@@ -102,7 +106,7 @@ class Explorer:
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
         with ExitStack() as stack:
-            while (waiting or running) and time.monotonic() < deadline:
+            while (waiting or running) and (began := time.monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
                     at, schedule = waiting.pop(0)
                     running[at] = stack.enter_context(closing(self._play(schedule)))
@@ -115,16 +119,16 @@ class Explorer:
                         # The runs that have begun go on, so that the same story is reported each time.
                         waiting.clear()
                         deadline = deadline if played.trial.stuck else time.monotonic() + self._patience
-                time.sleep(TICK)
+                time.sleep(max(began + TICK - time.monotonic(), 0))
         return [ended[at] for at in sorted(ended)]
 
     @contextmanager
     def _trial(self) -> Iterator[Trial]:
-        with (
-            tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder,
-            self._seeded.fork() as cluster,
-            closing(Trial(cluster, self._launcher, Path(folder), self._rules, self._habits)) as trial,
-        ):
+        with tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder, ExitStack() as stack:
+            cluster = self._seeded.fork()
+            stack.callback(self._closer.submit, cluster.close)
+            trial = Trial(cluster, self._launcher, Path(folder), self._rules, self._habits)
+            stack.callback(trial.close)
             if self._options.reset is not None:
                 trial.ask(self._options.reset)
             yield trial
