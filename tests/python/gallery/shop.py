@@ -11,9 +11,13 @@ from strandline.explore import Run
 
 
 def three_orders(cluster: sl.Cluster) -> None:
+    orders(cluster, 3)
+
+
+def orders(cluster: sl.Cluster, count: int) -> None:
     cluster.create_topic("invoices")
     with cluster.producer() as producer:
-        for number in range(3):
+        for number in range(count):
             producer.send("orders", f"order {number}", key=str(number))
 
 

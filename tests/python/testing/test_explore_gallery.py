@@ -1,7 +1,9 @@
 """The explorer finds the mistake of each program in `gallery`, and accuses none that is mended.
 
 `make test` explores half of them and their twins, each with one kind of fault. STRANDLINE_TIMES sets how often each
-program is explored with all faults in `make soak`.
+program is explored with all faults in `make soak`. This runs ten rounds, with a line for each program:
+
+    STRANDLINE_TIMES=10 pytest -v -m long -k each_round tests/python/testing/test_explore_gallery.py
 """
 
 import sys
@@ -70,7 +72,9 @@ def explored(name: str, mended: bool, **options: Any) -> Report:
     program: Any = partial(mistake.function, mended=mended)
     if name == "command":
         program = [sys.executable, with_confluent.__file__, "mended" if mended else "faulty"]
-    return explore(program, seed=shop.three_orders, outcome=mistake.outcome, expect=mistake.expect, **options)
+    # A first and a last record show each mistake, and a run mostly waits for the timers of its client.
+    seed = partial(shop.orders, count=2)
+    return explore(program, seed=seed, outcome=mistake.outcome, expect=mistake.expect, workers=8, **options)
 
 
 def check_found(name: str, report: Report) -> None:
@@ -107,21 +111,16 @@ def test_a_fault_shows_a_mistake_and_clears_its_twin(name: str, kind: str) -> No
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("form", ["faulty", "mended"])
 @pytest.mark.parametrize("name", GALLERY)
-def test_a_faulty_program_is_found_each_time(name: str) -> None:
-    for _ in range(TIMES):
-        report = explored(name, False)
-        print(report)
-        check_found(name, report)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("name", GALLERY)
-def test_a_mended_program_is_not_accused(name: str) -> None:
-    for _ in range(TIMES):
-        report = explored(name, True)
-        print(report)
+@pytest.mark.parametrize("round_number", range(1, TIMES + 1))
+def test_all_faults_give_the_right_verdict_in_each_round(round_number: int, name: str, form: str) -> None:
+    report = explored(name, form == "mended")
+    print(report)
+    if form == "mended":
         check_cleared(report)
+    else:
+        check_found(name, report)
 
 
 OWN = {
