@@ -9,10 +9,18 @@ from shop import database, save
 from strandline.explore import Run
 
 
-def commit_inside_batch(run: Run, mended: bool) -> None:
-    """`commit()` commits all records that `poll` has returned, not the one in work."""
+def consumer_of(run: Run) -> KafkaConsumer:
     config = run.consumer_config("kafka-python")
     consumer = KafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config)
+    # Without the topic's metadata kafka-python 3.0 joins twice. If `poll` times out during the second join, the
+    # client never applies its assignment.
+    consumer.partitions_for_topic("orders")
+    return consumer
+
+
+def commit_inside_batch(run: Run, mended: bool) -> None:
+    """`commit()` commits all records that `poll` has returned, not the one in work."""
+    consumer = consumer_of(run)
     while not run.stopping:
         for messages in consumer.poll(timeout_ms=500).values():
             for message in messages:
@@ -25,8 +33,8 @@ def commit_inside_batch(run: Run, mended: bool) -> None:
 
 def plain_insert(run: Run, mended: bool) -> None:
     """A commit after the work gives at least once, so the work must be idempotent for exactly once."""
-    config, db = run.consumer_config("kafka-python"), database(run)
-    consumer = KafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config)
+    db = database(run)
+    consumer = consumer_of(run)
     insert = "INSERT INTO bills SELECT ?1" + (" WHERE ?1 NOT IN (SELECT name FROM bills)" if mended else "")
     while not run.stopping:
         for messages in consumer.poll(timeout_ms=500, max_records=1).values():

@@ -119,6 +119,7 @@ def test_all_faults_give_the_right_verdict_in_each_round(round_number: int, name
     print(report)
     if form == "mended":
         check_cleared(report)
+        assert not report.doubts, report
     else:
         check_found(name, report)
 
