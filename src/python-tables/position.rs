@@ -12,7 +12,6 @@ use strandline_arrow::source::SharedSource;
 use strandline_arrow::{Scan, ScanError, ScanOptions};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_common::units;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::kinds;
