@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _NEVER = (
     "what no exploration tries: other input than that of the seed, such as a larger batch; another order of threads; "
     "a broker that fails; a library's own exceptions, apart from a database driver's OperationalError; "
-    "and a crash inside a line or a library"
+    "SIGTERM, Ctrl-C or a cancellation during the work; and a crash inside a line or a library"
 )
 
 
