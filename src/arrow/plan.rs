@@ -20,7 +20,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{
     ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
 };
-use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema};
+use arrow_schema::{DataType, Field, FieldRef, Schema};
 use futures_util::future::BoxFuture;
 use strandline_codecs::recast;
 use strandline_columns::encoder::is_uuid;
