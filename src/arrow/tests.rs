@@ -332,7 +332,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     let expected = "the record at offset 200 of t-0 has n = 1.5, which is not int64: its type was inferred from other records, so \
          give a schema with a type for all values";
     assert_eq!(reader.next_batch().unwrap_err().to_string(), expected);
-    assert_eq!(reader.notices().left_out, &BTreeMap::from([("inner.x".to_owned(), 1), ("offset".to_owned(), 1)]));
+    assert_eq!(reader.notices().left_out, BTreeMap::from([("inner.x".to_owned(), 1), ("offset".to_owned(), 1)]));
     assert!(matches!(sampled.reader_of_all().next_batch(), Err(ScanError::Outgrown)));
     let whole = sampled.widened().unwrap();
     assert_eq!(types(&whole), "n: Float64, late: Int64, inner: Struct(\"x\": Int64), value.offset: Utf8");
