@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn records_are_read_as_they_were_written() {
-        let reference = Reference { name: "a.proto".to_owned(), subject: "a".to_owned(), version: 3 };
+        let reference = crate::Reference { name: "a.proto".to_owned(), subject: "a".to_owned(), version: 3 };
         let definition =
             Definition { references: vec![reference], ..Definition::new(SchemaType::Protobuf, "message A {}") };
         let schema = StoredSchema { id: 7, definition, is_deleted: true };
