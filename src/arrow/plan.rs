@@ -245,6 +245,10 @@ impl TablePlan {
                 Recipe::Null | Recipe::Schema(_) => return Ok(self),
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
+            // A table without rows and without types, such as an empty list, says nothing about a schema.
+            if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
+                return Ok(self);
+            }
             for (at, name) in names_in_value(&fields).into_iter().enumerate() {
                 // Only JSON allows a point in a name, and a schema that has such a property keeps it.
                 let is_renamed = name != *fields[at].name();

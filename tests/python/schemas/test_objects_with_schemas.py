@@ -116,6 +116,13 @@ def test_an_integer_joins_decimals_but_no_times(topic: Subject, form: str) -> No
     assert topic.rows()[1]["at"] == "1704067200000"
 
 
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_a_table_without_rows_and_types_registers_no_schema(topic: Subject, form: str) -> None:
+    sent(topic, form, [], [{"id": 1}], [], (), pd.DataFrame(columns=["note"]))
+    assert topic.producer.send_table(topic.topic, [], key="id", key_format="text", value_format=form).rows == 0
+    assert (topic.rows(), topic.latest()["version"]) == ([{"id": 1}], 1)
+
+
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
     topic.register({"type": "object", "properties": {"x": {}}, "additionalProperties": False}, "JSON")
     assert sent(topic, "json-schema", [{"x": {"a": b"\1"}}], [{"x": [2**70, "a"]}]) == [
