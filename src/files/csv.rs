@@ -552,7 +552,8 @@ mod tests {
         for (id, line) in ["C536379", "INV-7", "a1"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line))) {
             let mut rows = ["1,tea,2"; 5].map(str::to_owned);
             rows[line] = format!("{id},cake,-1");
-            assert_eq!(values(&format!("invoice,item,count\n{}\n", rows.join("\n"))).len(), 5, "{id} in row {line}");
+            let text = format!("invoice,item,count\n{}\n", rows.join("\n"));
+            assert_eq!(read(&text, &CsvOptions::default()).unwrap().0.len(), 5, "{id} in row {line}");
         }
     }
 
