@@ -52,6 +52,19 @@ impl Buffer {
         }
     }
 
+    /// Asks for huge pages as far as the buffer fills them, because one takes a single page fault instead of 512.
+    ///
+    /// Its first byte then allocates a whole huge page, so this is not for a size that a client has only announced.
+    pub fn prefer_huge_pages(&self) {
+        #[cfg(target_os = "linux")]
+        if let Memory::Pooled(Pooled { map: Some(map), .. }) = &self.memory
+            && self.len >= HUGE_PAGE
+        {
+            // A kernel without huge pages refuses the advice, and the map works all the same.
+            let _ = map.advise_range(memmap2::Advice::HugePage, 0, self.len / HUGE_PAGE * HUGE_PAGE);
+        }
+    }
+
     /// Returns the filled buffer as shared bytes. Its memory returns to the pool when the last slice is dropped.
     pub fn freeze(self) -> Bytes {
         match self.memory {
@@ -112,20 +125,6 @@ fn class_of(len: usize) -> Option<usize> {
     (POOLED_FROM << class <= POOLED_UP_TO).then_some(class)
 }
 
-/// Creates a map of `size` bytes, with huge pages as far as its first `len` bytes fill them.
-///
-/// A table keeps the responses that it was read from, so each of them needs a new map. A huge page takes one fault instead of 512.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-fn new_map(size: usize, len: usize) -> io::Result<MmapMut> {
-    let map = MmapMut::map_anon(size)?;
-    #[cfg(target_os = "linux")]
-    if len >= HUGE_PAGE {
-        // A kernel without huge pages refuses the advice, and the map works all the same.
-        let _ = map.advise_range(memmap2::Advice::HugePage, 0, len / HUGE_PAGE * HUGE_PAGE);
-    }
-    Ok(map)
-}
-
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
@@ -148,9 +147,9 @@ impl BufferPool {
         let map = match class_of(len) {
             Some(class) => match self.shelf.lock().take(class) {
                 Some(map) => map,
-                None => new_map(POOLED_FROM << class, len)?,
+                None => MmapMut::map_anon(POOLED_FROM << class)?,
             },
-            None => new_map(len.next_multiple_of(HUGE_PAGE), len)?,
+            None => MmapMut::map_anon(len.next_multiple_of(HUGE_PAGE))?,
         };
         let pooled = Pooled { map: Some(map), home: Arc::downgrade(&self.shelf) };
         Ok(Buffer { memory: Memory::Pooled(pooled), len })

@@ -87,6 +87,8 @@ async fn read_frame(
     })?;
     if (POOLED_FROM..=TRUSTED_RESPONSE).contains(&size) {
         let mut whole = pool.take(4 + size)?;
+        // A table keeps the responses that it was read from, so each of them needs new memory.
+        whole.prefer_huge_pages();
         let mut filled = buffer.len().min(4 + size);
         whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
         buffer.advance(filled);
