@@ -1,54 +1,65 @@
-//! Parquet for `strandline load` and `strandline scan --format parquet`. A column is read with the type that pyarrow gives it.
+//! Parquet for `strandline load` and `strandline scan --format parquet`.
+//!
+//! A column is read with the type that pyarrow gives it, unless that changes its values: pyarrow reads an interval as bytes, and
+//! the timestamps of Spark and Hive (INT96) as nanoseconds, which overflow outside of the years 1677 to 2262.
 
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, RecordBatchReader, StringArray, make_array};
-use arrow_schema::{ArrowError, DataType, FieldRef, Fields, Schema, SchemaRef};
+use arrow_array::cast::AsArray;
+use arrow_array::types::IntervalMonthDayNano;
+use arrow_array::{
+    Array, ArrayRef, IntervalMonthDayNanoArray, RecordBatch, RecordBatchIterator, RecordBatchOptions,
+    RecordBatchReader, StringArray, make_array,
+};
+use arrow_schema::{ArrowError, DataType, FieldRef, Fields, IntervalUnit, Schema, SchemaRef};
 use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::basic::{Compression, ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::WriterProperties;
 use parquet::schema::types::{ColumnDescPtr, SchemaDescriptor, Type, TypePtr};
+use strandline_codecs::recast;
 use strandline_columns::types::children;
+use strandline_json::write::Style;
+use strandline_json::{raw, time};
 
 use super::Failure;
 
 /// The number of rows in a batch that is read.
 const ROWS: usize = 8192;
+/// The Julian number of the first day of 1970.
+const JULIAN_1970: i64 = 2_440_588;
 
 /// Returns the record batches of a file.
 pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
     let open = || -> Result<Box<dyn RecordBatchReader>, ParquetError> {
         let stored = ParquetMetaDataReader::new().parse_and_finish(&file)?.file_metadata().schema_descr_ptr();
-        let columns = Arc::new(SchemaDescriptor::new(without_intervals(&stored.root_schema_ptr())?));
-        let mut found =
-            ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_parquet_schema(columns.clone()))?;
-        let mut leaves = columns.columns().iter();
-        let fields: Fields = found.schema().fields().iter().map(|field| as_in_pyarrow(field, &mut leaves)).collect();
-        if fields != *found.schema().fields() {
-            let schema = Arc::new(Schema::new_with_metadata(fields, found.schema().metadata().clone()));
-            found =
-                ArrowReaderMetadata::try_new(found.metadata().clone(), ArrowReaderOptions::new().with_schema(schema))?;
-        }
-        // The reader's own schema lacks the metadata, in which pandas names its index.
-        let schema = found.schema().clone();
-        let batches = ParquetRecordBatchReaderBuilder::new_with_metadata(file, found).with_batch_size(ROWS).build()?;
-        Ok(Box::new(arrow_array::RecordBatchIterator::new(batches, schema)))
+        let columns = Arc::new(SchemaDescriptor::new(with_raw_times(&stored.root_schema_ptr())?));
+        let options = ArrowReaderOptions::new().with_parquet_schema(columns);
+        let (reader, mut leaves) =
+            (ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?, stored.columns().iter());
+        let fields: Fields = reader.schema().fields().iter().map(|field| loaded_field(field, &mut leaves)).collect();
+        // In the metadata, pandas names its index.
+        let schema = Arc::new(Schema::new_with_metadata(fields, reader.schema().metadata().clone()));
+        let own = schema.clone();
+        let batches = reader.with_batch_size(ROWS).build()?.map(move |batch| converted_batch(&batch?, &own));
+        Ok(Box::new(RecordBatchIterator::new(batches, schema)))
     };
     open().map_err(|error| error.to_string())
 }
 
-/// Returns a type in which intervals are their 12 bytes. As Arrow's intervals they would lose their months.
-fn without_intervals(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
+/// Returns a type in which intervals and INT96 are their 12 bytes. The library would drop the months, and overflow.
+fn with_raw_times(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
     Ok(match kind.as_ref() {
         Type::GroupType { basic_info, fields } => {
-            let fields = fields.iter().map(without_intervals).collect::<Result<_, _>>()?;
+            let fields = fields.iter().map(with_raw_times).collect::<Result<_, _>>()?;
             Arc::new(Type::GroupType { basic_info: basic_info.clone(), fields })
         }
-        Type::PrimitiveType { basic_info, .. } if basic_info.converted_type() == ConvertedType::INTERVAL => {
+        Type::PrimitiveType { basic_info, physical_type, .. }
+            if basic_info.converted_type() == ConvertedType::INTERVAL || *physical_type == PhysicalType::INT96 =>
+        {
             let bytes = Type::primitive_type_builder(basic_info.name(), PhysicalType::FIXED_LEN_BYTE_ARRAY);
             Arc::new(bytes.with_repetition(basic_info.repetition()).with_length(12).build()?)
         }
@@ -56,28 +67,25 @@ fn without_intervals(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
     })
 }
 
-/// Returns a field with the types that pyarrow gives its columns, which it takes from `leaves`.
-fn as_in_pyarrow(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
+/// Returns a field with the types in which its columns are loaded. It takes their descriptions from `leaves`.
+fn loaded_field(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut is_leaf = true;
     let kind = with_children(field.data_type(), |child| {
         is_leaf = false;
-        as_in_pyarrow(child, leaves)
+        loaded_field(child, leaves)
     });
     let field = field.as_ref().clone().with_data_type(kind);
     let Some(leaf) = is_leaf.then(|| leaves.next()).flatten() else { return Arc::new(field) };
-    let values = match field.data_type() {
-        DataType::Dictionary(_, values) => values.as_ref().clone(),
-        kind => kind.clone(),
-    };
     let extension = "ARROW:extension:name";
-    Arc::new(match (leaf.self_type().get_basic_info().logical_type_ref(), values) {
-        (Some(LogicalType::Date), _) => field.with_data_type(DataType::Date32),
-        (_, DataType::Timestamp(unit, _)) if leaf.physical_type() == PhysicalType::INT96 => {
-            field.with_data_type(DataType::Timestamp(unit, None))
+    Arc::new(match leaf.self_type().get_basic_info().logical_type_ref() {
+        Some(LogicalType::Date) => field.with_data_type(DataType::Date32),
+        _ if leaf.physical_type() == PhysicalType::INT96 => field.with_data_type(DataType::Utf8),
+        _ if leaf.converted_type() == ConvertedType::INTERVAL => {
+            field.with_data_type(DataType::Interval(IntervalUnit::MonthDayNano))
         }
         _ if field.extension_type_name().is_some() => field,
-        (Some(LogicalType::Uuid), _) => field.with_metadata([(extension, "arrow.uuid")]),
-        (Some(LogicalType::Json), _) => field.with_metadata([(extension, "arrow.json")]),
+        Some(LogicalType::Uuid) => field.with_metadata([(extension, "arrow.uuid")]),
+        Some(LogicalType::Json) => field.with_metadata([(extension, "arrow.json")]),
         _ => field,
     })
 }
@@ -116,10 +124,7 @@ impl Writer {
 
     /// Adds a batch, and returns the next bytes of the file.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<Vec<u8>, Failure> {
-        let columns = batch.columns().iter().zip(self.schema.fields());
-        let columns = columns.map(|(column, field)| storable(column, field.data_type())).collect::<Result<_, _>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        self.file.write(&RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?)?;
+        self.file.write(&converted_batch(batch, &self.schema)?)?;
         self.file.flush()?;
         Ok(std::mem::take(self.file.inner_mut()))
     }
@@ -139,21 +144,51 @@ fn storable_field(field: &FieldRef) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
-/// Converts a column to the type that [`storable_field`] has given it: a struct without fields becomes the text `{}`.
-fn storable(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    if column.data_type() == kind {
-        return Ok(column.clone());
-    }
-    if *kind == DataType::Utf8 {
-        return Ok(Arc::new(
-            (0..column.len()).map(|row| column.is_valid(row).then_some("{}")).collect::<StringArray>(),
-        ));
-    }
-    let fields = children(kind);
-    let data = column.to_data();
-    let children = data.child_data().iter().zip(&fields);
-    let children =
-        children.map(|(child, field)| Ok(storable(&make_array(child.clone()), field.data_type())?.to_data()));
-    let children = children.collect::<Result<_, ArrowError>>()?;
-    Ok(make_array(data.into_builder().data_type(kind.clone()).child_data(children).build()?))
+/// Converts a batch to the types that [`loaded_field`] or [`storable_field`] has given its columns.
+fn converted_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
+    let columns =
+        batch.columns().iter().zip(schema.fields()).map(|(column, field)| converted(column, field.data_type()));
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)
+}
+
+fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+    let cells = || column.as_fixed_size_binary().iter().map(|cell| cell.and_then(|it| it.as_chunks().0.first_chunk()));
+    Ok(match (column.data_type(), kind) {
+        (own, _) if own == kind => column.clone(),
+        (DataType::Struct(_), DataType::Utf8) => {
+            Arc::new((0..column.len()).map(|row| column.is_valid(row).then_some("{}")).collect::<StringArray>())
+        }
+        (DataType::FixedSizeBinary(_), DataType::Utf8) => {
+            Arc::new(cells().map(|cell| cell.map(timestamp).transpose()).collect::<Result<StringArray, _>>()?)
+        }
+        (DataType::FixedSizeBinary(_), _) => {
+            Arc::new(cells().map(|cell| cell.map(interval)).collect::<IntervalMonthDayNanoArray>())
+        }
+        _ if kind.is_nested() => {
+            let data = column.to_data();
+            let parts = data.child_data().iter().zip(children(kind));
+            let parts =
+                parts.map(|(part, field)| Ok(converted(&make_array(part.clone()), field.data_type())?.to_data()));
+            let parts = parts.collect::<Result<_, ArrowError>>()?;
+            make_array(data.into_builder().data_type(kind.clone()).child_data(parts).build()?)
+        }
+        _ => recast(column, kind)?,
+    })
+}
+
+/// Returns the text that JSON has for an INT96, which is the nanoseconds of a day and its Julian number.
+fn timestamp([low, high, day]: &[[u8; 4]; 3]) -> Result<String, ArrowError> {
+    let nanos = i64::from(i32::from_le_bytes(*high)) << 32 | i64::from(u32::from_le_bytes(*low));
+    let (day, mut json) = (i64::from(i32::from_le_bytes(*day)), Vec::new());
+    let parts =
+        ((day - JULIAN_1970) * 86_400 + nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000) as u32);
+    time::moment(parts, false, Style::Value, &mut json)
+        .and_then(|()| Some(raw::string(&json)?.into_owned()))
+        .ok_or_else(|| ArrowError::ParquetError(format!("a timestamp has the Julian day {day}, which is no date")))
+}
+
+fn interval([months, days, millis]: &[[u8; 4]; 3]) -> IntervalMonthDayNano {
+    let nanos = i64::from(u32::from_le_bytes(*millis)) * 1_000_000;
+    IntervalMonthDayNano::new(i32::from_le_bytes(*months), i32::from_le_bytes(*days), nanos)
 }

@@ -36,7 +36,7 @@ VALUES: list[tuple[Any, pa.DataType]] = [
     ({"a": [{"b": True}]}, pa.struct({"a": pa.list_(pa.struct({"b": pa.bool_()}))})),
 ]
 TABLE = pa.table({f"c{at}": pa.array([value, value], kind) for at, (value, kind) in enumerate(VALUES)})
-SQL = """SELECT 1 AS c0, u, [u] AS us, {'j': '[1]'::JSON, 'u': u} AS nested, INTERVAL '1 month 2 days' AS span,
+SQL = """SELECT 1 AS c0, u, [u] AS us, {'j': '[1]'::JSON, 'u': u} AS nested,
     'a'::ENUM('a') AS kind, 5::HUGEINT AS huge, MAP {'k': u} AS map FROM (SELECT uuid() AS u)"""
 WRITERS: dict[str, Callable[[Path], object]] = {
     **{
@@ -71,6 +71,31 @@ def test_a_file_is_loaded_as_pyarrow_reads_it(
         assert done.returncode == 0, done.stderr.decode()
     records = topic.to_pyarrow(columns=["key", "value"], value_format="text").to_pylist()
     assert records[: len(records) // 2] == records[len(records) // 2 :] != []
+
+
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_a_timestamp_of_spark_keeps_its_year_and_its_digits(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, is_plain: bool
+) -> None:
+    far = ["9999-12-31T23:59:59.999999", "2262-04-12T00:00:00", None, "2026-01-01T00:00:00.500"]
+    rows = [{"at": at, "deep": [{"at": at}], "fine": "2026-01-01T00:00:00.000000001"} for at in far]
+    kinds = {"at": pa.timestamp("us"), "deep": pa.list_(pa.struct({"at": pa.timestamp("us")}))}
+    table = pa.Table.from_pylist(rows).cast(pa.schema(kinds | {"fine": pa.timestamp("ns")}))
+    pq.write_table(table, tmp_path / "t.parquet", flavor="spark", use_dictionary=not is_plain, store_schema=is_plain)
+    assert run(cluster, "load", topic.name, tmp_path / "t.parquet", "--key", "at").stderr == b""
+    loaded = topic.to_polars(key_format="text")
+    assert (loaded["key"].to_list(), [json.loads(value) for value in loaded["value"]]) == (far, rows)
+
+
+def test_an_interval_is_loaded_as_duckdb_sends_it(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+    spans = "('1 month 2 days 3.5 seconds'), (NULL), ('0 days'), ('1000 hours')"
+    relation = duckdb.sql(f"SELECT s::INTERVAL AS span, MAP {{'k': [span]}} AS deep FROM (VALUES {spans}) t(s)")
+    relation.write_parquet(str(tmp_path / "t.parquet"))
+    assert run(cluster, "load", topic.name, tmp_path / "t.parquet").stderr == b""
+    with cluster.producer() as producer:
+        producer.send_table(topic, relation)
+    values = topic.to_polars()["value"].to_list()
+    assert values[:4] == values[4:]
 
 
 @pytest.mark.parametrize("name", ["t.parquet", "t.feather"])
