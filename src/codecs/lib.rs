@@ -71,6 +71,11 @@ pub trait WritesRows: std::fmt::Debug + Send + Sync {
     /// # Errors
     /// Why it cannot be written.
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String>;
+
+    /// Returns the warning about the first row that may be meant otherwise than it was written.
+    fn warning(&self) -> Option<&String> {
+        None
+    }
 }
 
 /// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the

@@ -3,12 +3,14 @@
 //! A column is first cast to the widest type of its kind, which loses nothing. Whether a value fits its field is decided
 //! row by row: Python's integers are int64 and its times are microseconds, whatever the topic's schema has.
 
+use std::str::FromStr;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Decimal256Type, Float64Type, Int32Type, Int64Type, UInt64Type};
 use arrow_array::{Array, ArrayRef, LargeStringArray, make_array};
 use arrow_buffer::i256;
+use arrow_cast::display::array_value_to_string;
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Field};
 use strandline_columns::encoder::{Encoder, UUID};
@@ -176,6 +178,20 @@ pub(crate) fn bytes(column: &ArrayRef, row: usize) -> &[u8] {
     }
 }
 
+/// Returns whether a field of integers takes a column. Those of pandas may be floats, and the sums of DuckDB are decimals.
+pub(crate) fn may_be_whole(kind: &DataType) -> bool {
+    kind.is_numeric() && !matches!(widest(kind), DataType::Decimal128(_, 1..) | DataType::Decimal256(_, 1..))
+}
+
+/// Returns a decimal as another type of number, which must have the same digits.
+#[inline(never)]
+fn of_decimal<T: FromStr + ToString>(column: &ArrayRef, row: usize) -> Result<T, String> {
+    let text = array_value_to_string(column, row).map_err(|error| error.to_string())?;
+    let digits = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
+    let number = digits.parse().ok().filter(|number: &T| number.to_string() == digits);
+    number.ok_or_else(|| format!("{text} has more digits than the type of its field: round the column"))
+}
+
 /// Returns a number that must be an integer.
 #[inline]
 pub(crate) fn integer(column: &ArrayRef, row: usize) -> Result<i128, String> {
@@ -186,6 +202,7 @@ pub(crate) fn integer(column: &ArrayRef, row: usize) -> Result<i128, String> {
             number if number.fract() == 0.0 && number.abs() < 1e30 => number as i128,
             number => return Err(format!("{number} is no integer")),
         },
+        DataType::Decimal128(..) | DataType::Decimal256(..) => of_decimal(column, row)?,
         _ => column.as_primitive::<Int64Type>().value(row).into(),
     })
 }
@@ -202,6 +219,9 @@ pub(crate) fn within<T: TryFrom<i128>>(number: i128, name: &str) -> Result<T, St
 pub(crate) fn double(column: &ArrayRef, row: usize) -> Result<f64, String> {
     if let Some(doubles) = column.as_primitive_opt::<Float64Type>() {
         return Ok(doubles.value(row));
+    }
+    if column.data_type().is_decimal() {
+        return of_decimal(column, row);
     }
     match integer(column, row)? {
         number if number as f64 as i128 == number => Ok(number as f64),

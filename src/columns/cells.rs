@@ -8,13 +8,13 @@ use arrow_buffer::{BooleanBufferBuilder, MutableBuffer, NullBufferBuilder, Offse
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
-use strandline_json::{Lead, Reader, Type, raw};
+use strandline_json::{Lead, Reader, Type, number, raw};
 
 use crate::arrays::{byte_array, map_array};
 use crate::decoder::Misfit;
 use crate::modes::Inferred;
 use crate::scalars::{self, Double, Parse, Rules};
-use crate::types::{flat, item_of};
+use crate::types::{flat, item_of, mistaken_unit};
 use crate::values::{column_name, shown};
 
 /// The number of fields from which their names are looked up in a hash table.
@@ -117,7 +117,7 @@ impl Column {
             },
             _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
-        let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
+        let checks_unit = matches!(kind, Timestamp(..) | Date32 | Date64) && !rules.has_schema;
         let (nulls, field, path) = (NullBufferBuilder::new(0), field.clone(), path.to_owned());
         Column { cells, rows: 0, nulls, field, kind, path, checks_unit }
     }
@@ -218,7 +218,7 @@ impl Column {
             return self.misfit(value, json, notes);
         }
         if self.checks_unit
-            && let Some(warning) = scalars::mistaken_unit(value, &self.kind, &self.path)
+            && let Some(warning) = number::integer(value).and_then(|it| mistaken_unit(it, &self.kind, &self.path))
         {
             notes.warnings.push(warning);
             self.checks_unit = false;

@@ -6,11 +6,11 @@ use arrow_array::types::Float16Type;
 use arrow_buffer::i256;
 use arrow_schema::{DataType, TimeUnit};
 use strandline_json::number::{self, Parts};
-use strandline_json::{raw, time};
+use strandline_json::raw;
 
 use crate::modes::Inferred;
 use crate::moment;
-use crate::types::{per_second, range_of};
+use crate::types::range_of;
 
 type Half = <Float16Type as ArrowPrimitiveType>::Native;
 
@@ -118,16 +118,4 @@ pub(crate) fn bytes(text: &str, kind: &DataType) -> Option<Vec<u8>> {
     let digits = if uuid { text.replace('-', "") } else { text.to_owned() };
     let bytes = hex::decode(digits).ok().filter(|bytes| !uuid || bytes.len() == 16)?;
     (!matches!(kind, DataType::FixedSizeBinary(width) if bytes.len() != *width as usize)).then_some(bytes)
-}
-
-/// Returns a warning if a number in a column of timestamps looks like a time in another unit.
-pub(crate) fn mistaken_unit(value: &[u8], kind: &DataType, path: &str) -> Option<String> {
-    let unit = if let DataType::Timestamp(unit, _) = kind { *unit } else { TimeUnit::Millisecond };
-    let (likely, own) = (time::likely_unit(number::integer(value)?.try_into().ok()?)?, per_second(unit));
-    (likely.1 != own).then(|| {
-        let (likely, unit) = (likely.0, format!("{unit:?}s").to_lowercase());
-        format!(
-            "field {path} is read as {unit} since 1970, and its numbers look like {likely}: give its column that unit"
-        )
-    })
 }

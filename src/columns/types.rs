@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
+use strandline_json::time::likely_unit;
 
 use crate::modes::Binary;
 
@@ -219,6 +220,23 @@ pub fn per_second(unit: TimeUnit) -> i64 {
         TimeUnit::Microsecond => 1_000_000,
         TimeUnit::Nanosecond => 1_000_000_000,
     }
+}
+
+/// Returns a warning if a number in a field of timestamps or dates looks like a time in another unit.
+pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String> {
+    let (likely, _) = likely_unit(number.try_into().ok()?)?;
+    let unit = match kind {
+        DataType::Date32 => "days",
+        DataType::Timestamp(TimeUnit::Second, _) => "seconds",
+        DataType::Timestamp(TimeUnit::Microsecond, _) => "microseconds",
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => "nanoseconds",
+        _ => "milliseconds",
+    };
+    (likely != unit).then(|| {
+        format!(
+            "field {path} is read as {unit} since 1970, and its numbers look like {likely}: give its column that unit"
+        )
+    })
 }
 
 /// Returns the same type with texts and bytes in this memory layout. The texts of dictionaries stay as they are, and there

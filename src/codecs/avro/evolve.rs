@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
-use crate::avro::write::Change;
+use crate::avro::compile::Change;
 use strandline_columns::types::{flat, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for

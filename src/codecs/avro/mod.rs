@@ -3,6 +3,7 @@
 //! A schema is compiled once for the columns: then each value is read from its bytes straight into their cells. The
 //! writer's fields without a column are skipped.
 
+mod compile;
 mod defaults;
 mod evolve;
 pub(crate) mod plan;

@@ -25,9 +25,10 @@ use strandline_registry::framing::put_prefix;
 use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::Error;
+use crate::avro::compile::{Compiler, Misfit};
 use crate::avro::evolve::{changed, made, widened};
 use crate::avro::types::branches;
-use crate::avro::write::{Cell, Compiler, Misfit, Write};
+use crate::avro::write::{Cell, Warning, Write};
 use crate::decoded::VALUE;
 use crate::given::{merged, merged_field};
 use crate::write_cells::{bytes, is_null, widest};
@@ -45,6 +46,7 @@ pub struct AvroRecipe {
     kinds: Vec<DataType>,
     /// Whether the only column is the value itself.
     alone: bool,
+    warning: Warning,
 }
 
 impl AvroRecipe {
@@ -70,9 +72,9 @@ impl AvroRecipe {
             ([field], true) => field.data_type().clone(),
             _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
         };
-        let recipe = |id, write| {
+        let recipe = |id, write, warning| {
             let kinds = fields.iter().map(|field| widest(field.data_type())).collect();
-            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone }
+            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone, warning }
         };
         let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
         let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
@@ -81,7 +83,7 @@ impl AvroRecipe {
             Some((latest, Parsed::Avro(schema))) => {
                 let mut compiler = Compiler::new(schema);
                 let (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
-                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
+                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write, compiler.warning)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
                         changed(schema, &compiler.changes).map_err(invalid)?
@@ -111,7 +113,7 @@ impl AvroRecipe {
         if let Some(change) = compiler.changes.pop() {
             return Err(invalid(change.reason));
         }
-        Ok(recipe(registry.register(&subject, &definition).await?, write))
+        Ok(recipe(registry.register(&subject, &definition).await?, write, compiler.warning))
     }
 }
 
@@ -141,6 +143,10 @@ impl WritesRows for AvroRecipe {
 
     fn kinds(&self) -> &[DataType] {
         &self.kinds
+    }
+
+    fn warning(&self) -> Option<&String> {
+        self.warning.get()
     }
 
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {

@@ -34,7 +34,8 @@ use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, scalar_type, special};
 use crate::texts::nanos;
 use crate::write_cells::{
-    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, double, float, integer, is_null, widest, within,
+    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, double, float, integer, is_null, may_be_whole, widest,
+    within,
 };
 use crate::{WritesRows, Written, check_registers};
 use strandline_columns::types::{flat, item_of};
@@ -304,7 +305,8 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
         Boolean => column == Boolean,
         Utf8 => column.is_string(),
         Binary => column.is_binary(),
-        _ => column.is_integer() || column.is_floating(),
+        Float32 | Float64 => column.is_numeric(),
+        _ => may_be_whole(&column),
     }
 }
 
