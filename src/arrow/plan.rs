@@ -98,6 +98,8 @@ pub struct TablePlan {
     pub(super) has_schema_id: bool,
     /// The column of timestamps if its digits are nowhere else, and whether one of them was cut to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
+    /// A column that takes the place of a scanned field in the value, although no option has named it.
+    pub(super) hiding: Option<&'static str>,
 }
 
 /// How to create a key or a value.
@@ -212,7 +214,10 @@ impl TablePlan {
         let timestamp = timestamp.transpose()?;
         let has_time = |recipe: &Recipe| matches!(recipe, Recipe::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
+        let is_in_value =
+            |name: &str| matches!(options.value, Made::Rest | Made::RestAndKey) && rest.iter().any(|it| it == name);
         Ok(TablePlan {
+            hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
             tombstones: tombstones.transpose()?,
@@ -316,10 +321,15 @@ fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
     Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }
 
+/// Returns the names of the columns that a scan has beside the fields of its values.
+fn names_of_record() -> impl Iterator<Item = &'static str> {
+    Column::ALL.into_iter().chain([Column::Error]).map(|column| column.name())
+}
+
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
 /// gets its name back, unless another column of the value has it.
 fn names_in_value(columns: &[Field]) -> Vec<String> {
-    let is_of_record = |name: &&str| Column::ALL.into_iter().chain([Column::Error]).any(|own| own.name() == *name);
+    let is_of_record = |name: &&str| names_of_record().any(|own| own == *name);
     let name = |column: &Field| {
         let short = column.name().strip_prefix("value.").filter(is_of_record);
         short.filter(|name| columns.iter().all(|other| other.name() != name)).unwrap_or(column.name()).to_owned()

@@ -86,14 +86,24 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
 
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
-        let of_value = if let Recipe::Object(value) = &self.plan.value { value.warning.get().cloned() } else { None };
+        let of_value = match &self.plan.value {
+            Recipe::Object(value) => value.warning.get(),
+            Recipe::Schema(value) => value.warning(),
+            Recipe::Null | Recipe::Column(_) => None,
+        };
+        let of_name = self.plan.hiding.map(|name| {
+            format!(
+                "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
+                 \"value.{name}\": leave out or rename one of them"
+            )
+        });
         let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
             format!(
                 "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp cuts off: name the \
                  column in value too, or round it"
             )
         });
-        of_value.into_iter().chain(of_time).collect()
+        of_value.cloned().into_iter().chain(of_name).chain(of_time).collect()
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned

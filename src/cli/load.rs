@@ -227,6 +227,7 @@ impl Load {
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
             let mut sender = TableSender::new(plan, batches, Bulk::new(&producer, &topic.name)?)?;
             while !sender.advance(STEP)? {}
+            sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
             runtime.block_on(producer.close(CLOSE));
             let sent: u64 = report.written.values().map(|written| written.count).sum();

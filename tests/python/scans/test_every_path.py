@@ -107,6 +107,8 @@ def test_a_copy_has_the_names_of_the_original(
     for holder in (scan, scan.to_pandas(), scan.to_polars(), scan.to_duckdb(), scan.to_pyarrow().to_pylist()):
         producer.send_table(copy.name, holder, value=[f"value.{name}", "a"])
     assert copy.to_pyarrow()["value"].to_pylist() == topic.to_pyarrow()["value"].to_pylist() * 5
+    with pytest.warns(UserWarning, match=f'and not the column "value.{name}"'):
+        producer.send_table(copy.name, scan)
 
 
 @pytest.mark.parametrize(("unit", "zone"), [("s", None), ("ms", "UTC"), ("us", None), ("ns", "Asia/Tokyo")])

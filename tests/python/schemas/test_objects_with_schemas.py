@@ -8,6 +8,7 @@ import itertools
 import math
 import random
 import uuid
+import warnings
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
@@ -121,6 +122,40 @@ def test_a_table_without_rows_and_types_registers_no_schema(topic: Subject, form
     sent(topic, form, [], [{"id": 1}], [], (), pd.DataFrame(columns=["note"]))
     assert topic.producer.send_table(topic.topic, [], key="id", key_format="text", value_format=form).rows == 0
     assert (topic.rows(), topic.latest()["version"]) == ([{"id": 1}], 1)
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_a_decimal_fits_each_field_of_numbers_that_keeps_its_digits(topic: Subject, form: str) -> None:
+    sums = duckdb.sql("select sum(i) as n, sum(i * 1.10) as x, [n] as ns, 'a' as further from range(5) t(i)")
+    sent(topic, form, [{"n": 1, "x": 0.5, "ns": [1]}], sums, sums.pl(), sums.to_arrow_table().to_pylist())
+    assert topic.rows()[1:] == [{"n": 10, "x": 11.0, "ns": [10], "further": "a"}] * 3
+    cells = [(0, "0"), (2**63, "1"), (-100, "-9.99"), (1, "0.12345678901234567891"), (1, 2**53 + 1)]
+    rows = [{"n": Decimal(n), "x": Decimal(x)} for n, x in cells]
+    assert [row for row, _ in topic.producer.send_table(topic.topic, rows, value_format=form).failed] == [1, 3, 4]
+    assert [(row["n"], row["x"]) for row in topic.rows()[4:]] == [(0, 0), (-100, -9.99)]
+
+
+def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
+    kinds = ["long", "double", logical("bytes", "decimal", precision=9, scale=2)]
+    schema, rows = (
+        record("Row", x=kinds, y=["double", "string"]),
+        [{"x": Decimal(2), "y": y} for y in (Decimal(1) / 3, "a")],
+    )
+    topic.register(schema)
+    assert sent(topic, "avro", rows) == [avro(schema, row | {"y": str(row["y"])}) for row in rows]
+
+
+@pytest.mark.parametrize(("unit", "own"), [("date", 0), ("timestamp-millis", 10**3), ("local-timestamp-micros", 10**6)])
+def test_a_number_in_another_unit_than_its_field_warns(topic: Subject, unit: str, own: int) -> None:
+    kind = logical("long" if own else "int", unit)
+    schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
+    topic.register(schema)
+    for factor in (0, 1, 10**3, 10**6, 10**9) if own else (0, 1):
+        rows = [{"trip": {"stops": [7, 1_700_000_000 * factor]}}] * 2
+        with warnings.catch_warnings(record=True) as warned:
+            warnings.simplefilter("always")
+            assert sent(topic, "avro", rows, pl.DataFrame(rows))[-4:] == [avro(schema, rows[0])] * 4
+        assert ["field stops is read as" in str(it.message) for it in warned] == [True] * 2 * (factor not in (0, own))
 
 
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
