@@ -129,6 +129,13 @@ def test_a_key_keeps_its_bytes_unless_it_is_a_uuid(
     assert topic.to_polars()["key"].to_list() == [str(key).encode() if kind == pa.uuid() else key.bytes]
 
 
+@pytest.mark.parametrize("codec", ["lz4", "zstd"])
+def test_a_compressed_feather_file_is_loaded(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, codec: str) -> None:
+    pd.DataFrame({"n": range(1_000)}).to_feather(tmp_path / "t.feather", compression=codec)
+    assert run(cluster, "load", topic.name, tmp_path / "t.feather").stderr == b""
+    assert topic.to_polars(value_format="json")["n"].to_list() == [*range(1_000)]
+
+
 def test_a_damaged_row_group_sends_nothing(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     path = tmp_path / "t.parquet"
     pq.write_table(pa.table({"n": range(20_000)}), path, row_group_size=10_000, use_dictionary=False)
