@@ -8,6 +8,7 @@ use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, Schema};
 use strandline_codecs::catalog::{Form, ValueSchemas};
 use strandline_codecs::infer::{Look, PIECE, Sample, fitted, header};
+use strandline_codecs::json_schema::marks::with_untyped;
 use strandline_columns::Inference;
 use strandline_common::ids::Offset;
 
@@ -128,7 +129,8 @@ impl Scan {
                 batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
             }
         }
-        Ok(inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?.0)
+        let (schema, untyped) = inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?;
+        Ok(Schema::new(with_untyped(schema.fields(), &untyped)))
     }
 
     /// Returns the columns of values with schemas, from about `rows` records, or from all if it is `None`; for

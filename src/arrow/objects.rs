@@ -42,19 +42,14 @@ impl ObjectRecipe {
                 return Err((*column, "JSON lacks this type: cast the column to text or a number, or leave it out"));
             }
         }
+        let warning = columns.iter().find_map(|(_, it)| marks::warning(it)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
-        Ok(ObjectRecipe { columns, fields, format: style.into(), framing: None, warning: OnceLock::new() })
+        Ok(ObjectRecipe { columns, fields, format: style.into(), framing: None, warning })
     }
 
     /// Returns the same recipe with the id of a schema in front.
     pub(super) fn with_schema(self, framing: Framing) -> ObjectRecipe {
-        let warning = self.fields.iter().find_map(|it| marks::warning(it)).map(OnceLock::from).unwrap_or_default();
-        ObjectRecipe {
-            format: Format { refuses_infinity: true, ..self.format },
-            framing: Some(framing),
-            warning,
-            ..self
-        }
+        ObjectRecipe { format: Format { refuses_infinity: true, ..self.format }, framing: Some(framing), ..self }
     }
 }
 

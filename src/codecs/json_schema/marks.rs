@@ -1,4 +1,4 @@
-//! Marks on the columns of a scan under a JSON Schema, which say what their cells mean if they are sent again.
+//! Marks on the columns of a scan of JSON, which say what their cells mean if they are sent again.
 //!
 //! The text `5` may be a number or a string, and the column `value` may have whole values or a property of that name. A
 //! mark is field metadata, so it stays with a table of Arrow, and is lost in pandas and polars.
@@ -17,6 +17,8 @@ use strandline_json::raw;
 
 /// The key of a mark in the metadata of a column.
 const KEY: &str = "strandline.json";
+/// As [`Mark::Untyped`], in a scan without a schema. It is no [`Mark`], because none of that scan's texts can be restored.
+const INFERRED: &str = "inferred";
 
 /// What a column has. With any mark, its text is JSON if it is valid as JSON and the schema has several types there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,9 +52,9 @@ impl Mark {
 
 /// Returns a warning if a column has the text of values whose types are lost.
 pub fn warning(column: &Field) -> Option<String> {
-    (Mark::of(column) == Some(Mark::Untyped)).then(|| {
+    [Mark::Untyped.name(), INFERRED].contains(&column.metadata().get(KEY)?.as_str()).then(|| {
         format!(
-            "column {:?} has values of several types as text, because the schema of its scan has no type for them. They \
+            "column {:?} has values of several types as text, because its scan has no type for them. They \
              were written as strings: to keep their types, copy the records as bytes",
             column.name()
         )
@@ -61,7 +63,16 @@ pub fn warning(column: &Field) -> Option<String> {
 
 /// Returns metadata with only the mark of a column.
 pub fn metadata(column: &Field) -> HashMap<String, String> {
-    Mark::of(column).map(|mark| (KEY.to_owned(), mark.name().to_owned())).into_iter().collect()
+    column.metadata().get(KEY).map(|mark| (KEY.to_owned(), mark.clone())).into_iter().collect()
+}
+
+/// Returns the columns of a scan without a schema, with a mark on those that have values of several types as text.
+pub fn with_untyped(columns: &Fields, untyped: &HashSet<String>) -> Fields {
+    let put = |column: &FieldRef| match untyped.contains(column.name()) {
+        true => marked(column.name(), column.data_type().clone(), KEY, INFERRED),
+        false => column.clone(),
+    };
+    columns.iter().map(put).collect()
 }
 
 /// What a sample has, under schemas whose properties are the columns.

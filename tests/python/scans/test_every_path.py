@@ -111,6 +111,18 @@ def test_a_copy_has_the_names_of_the_original(
         producer.send_table(copy.name, scan)
 
 
+@pytest.mark.parametrize("cells", [(5, "n/a"), ([1], [{}]), ({"b": True}, {"b": 1}), (1, 2**70)], ids=str)
+def test_a_copy_of_values_that_were_read_as_text_warns(
+    new_topic: Callable[..., sl.Topic], producer: sl.Producer, cells: tuple[object, ...]
+) -> None:
+    topic, copy = new_topic(), new_topic()
+    producer.send_table(topic, [{"text": "5", "a": cell} for cell in cells])
+    scan = topic.scan(value="json", columns=["value"])
+    for holder in (scan, scan.to_pyarrow()):
+        with pytest.warns(UserWarning, match='"a" has values of several types as text'):
+            producer.send_table(copy, holder)
+
+
 @pytest.mark.parametrize(("unit", "zone"), [("s", None), ("ms", "UTC"), ("us", None), ("ns", "Asia/Tokyo")])
 def test_a_number_in_another_unit_warns_on_each_path(
     topic: sl.Topic, put: Callable[..., None], unit: str, zone: Any
