@@ -117,7 +117,7 @@ impl Column {
             },
             _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
-        let checks_unit = matches!(kind, Timestamp(..) | Date32 | Date64) && !rules.has_schema;
+        let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
         let (nulls, field, path) = (NullBufferBuilder::new(0), field.clone(), path.to_owned());
         Column { cells, rows: 0, nulls, field, kind, path, checks_unit }
     }

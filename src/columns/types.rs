@@ -15,6 +15,8 @@ use crate::modes::Binary;
 
 /// The largest precision of a decimal with 128 bits.
 pub const MAX_DIGITS: u8 = 38;
+/// The last day of the year 9999, counted from 1970.
+const LAST_DAY: i128 = 2_932_896;
 
 /// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
 const MAX_DEPTH: usize = 58;
@@ -224,14 +226,19 @@ pub fn per_second(unit: TimeUnit) -> i64 {
 
 /// Returns a warning if a number in a field of timestamps or dates looks like a time in another unit.
 pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String> {
-    let (likely, _) = likely_unit(number.try_into().ok()?)?;
     let unit = match kind {
-        DataType::Date32 => "days",
+        DataType::Date32 if number <= LAST_DAY => return None,
+        DataType::Date32 => {
+            return Some(format!(
+                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to dates"
+            ));
+        }
         DataType::Timestamp(TimeUnit::Second, _) => "seconds",
         DataType::Timestamp(TimeUnit::Microsecond, _) => "microseconds",
         DataType::Timestamp(TimeUnit::Nanosecond, _) => "nanoseconds",
         _ => "milliseconds",
     };
+    let (likely, _) = likely_unit(number.try_into().ok()?)?;
     (likely != unit).then(|| {
         format!(
             "field {path} is read as {unit} since 1970, and its numbers look like {likely}: give its column that unit"

@@ -62,6 +62,12 @@ class _Columns:
 
     def of_objects(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
         """Convert a column of Python's objects."""
+        column = self._converted(cells, name, of_pandas)
+        if name in self.keys:
+            _warn_of_widened_keys(cells, column, name)
+        return column
+
+    def _converted(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
         import pyarrow as pa
 
         if name == self.headers:
@@ -191,6 +197,10 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
             nan_is_null = of_pandas or is_timestamp or not groups <= {int, float}
             return pa.array(cells, from_pandas=True) if is_key else single(cells, nan_is_null)
+    if groups == {int}:
+        with suppress(pa.ArrowException, OverflowError):
+            return pa.array(cells, pa.uint64(), from_pandas=True)
+        raise ValueError(f"column {name!r} has integers that no type of 64 bits holds: convert them to text")
     kinds = ", ".join(sorted({type(cell).__name__ for cell in cells if cell is not None}))
     raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
 
@@ -210,6 +220,21 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
         return pa.array(map(pairs, cells), pa.map_(pa.string(), pa.binary()))
     except (pa.ArrowException, TypeError, KeyError) as error:
         raise ValueError(f"headers: column {name!r} must have dicts or pairs of text and bytes: {error}") from error
+
+
+def _warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
+    """Warn of a key that the type of its column changes. It keeps those bytes, so that it keeps its partition."""
+    import pyarrow as pa
+
+    if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
+        return
+    own, together = (_json_texts(them, "value", False) for them in (cells, column.to_pylist()))
+    for cell, given, sent in zip(cells, own, together, strict=True):
+        if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
+            found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
+            advice = "so its partition depends on them: give all keys the same digits and fields"
+            warnings.warn(f"{found}, {advice}", stacklevel=5)
+            return
 
 
 def _check_key_cells(cells: list[object], name: str) -> None:

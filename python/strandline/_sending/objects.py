@@ -11,6 +11,7 @@ import datetime as dt
 import enum
 import json
 import numbers
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
 from itertools import chain
@@ -81,7 +82,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
         case Mapping():
             return "value", dict(value)
-        case list() | tuple() | set() | frozenset():
+        case _ if _is_list(value):
             return "value", list(value)
         case _ if hasattr(kind, "model_dump_json"):
             return "json", str(value.model_dump_json())
@@ -96,6 +97,13 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
         case _ if kind.__name__ == "Interval":
             return "value", {"left": value.left, "right": value.right, "closed": value.closed}
     raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
+
+
+def _is_list(value: object) -> bool:
+    """Return whether a value is written as a list of its items. Aggregates such as `unique` give arrays of pandas."""
+    pandas = sys.modules.get("pandas")
+    of_pandas = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
+    return isinstance(value, (list, tuple, set, frozenset, *of_pandas))
 
 
 def _of_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
@@ -141,7 +149,7 @@ def _group(cell: Any) -> object:
         )
     if isinstance(cell, dt.time):
         return dt.time if cell.tzinfo is None else object
-    if isinstance(cell, list | tuple | set | frozenset) or (name in ("ndarray", "MaskedArray") and cell.shape):
+    if _is_list(cell) or (name in ("ndarray", "MaskedArray") and cell.shape):
         return list
     groups = (group for base, group in _GROUPS if isinstance(cell, base))
     return object if isinstance(cell, enum.Enum) else next(groups, object)
@@ -182,7 +190,13 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
     """Convert cells that have one type."""
     import pyarrow as pa
 
-    array = pa.array(cells, from_pandas=nan_is_null)
+    try:
+        array = pa.array(cells, from_pandas=nan_is_null)
+    except pa.ArrowInvalid:
+        if groups_of(cells) != {int}:
+            raise
+        # pyarrow does not join the signed and the unsigned integers of numpy.
+        array = pa.array([int(cell) if _group(cell) is int else None for cell in cells])
     is_moment = pa.types.is_timestamp(array.type)
     # pyarrow drops the nanoseconds of pandas.
     if (is_moment or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):

@@ -122,7 +122,9 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
     let is_name =
         column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
     if !is_name || column.is_empty() {
-        return Err(format!("column {column:?}: a field of Avro has letters, digits and underscores: rename it"));
+        return Err(format!(
+            "column {column:?}: a field of Avro has letters, digits and underscores, and does not begin with a digit: rename it"
+        ));
     }
     let mut path = format!("{path}_{column}");
     while matches!(flat(kind), Struct(_) | FixedSizeBinary(_)) && !taken.insert(path.clone()) {

@@ -19,7 +19,7 @@
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
 use strandline_registry::avro::{AvroSchema, Kind, Name};
-use strandline_registry::client::{Latest, RegistryClient};
+use strandline_registry::client::{Latest, RegistryClient, RegistryError};
 use strandline_registry::difference::Roles;
 use strandline_registry::framing::put_prefix;
 use strandline_registry::{Definition, Parsed, SchemaType};
@@ -79,10 +79,12 @@ impl AvroRecipe {
         let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
         let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
         let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+        let mut replaces = None;
         let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Avro(schema))) => {
                 let mut compiler = Compiler::new(schema);
-                let (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
+                let text;
+                (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
                     Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write, compiler.warning)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
@@ -97,7 +99,7 @@ impl AvroRecipe {
                     }
                     Err(Misfit::Field(reason)) => return Err(invalid(reason)),
                 };
-                next_version(latest, text, replaces).map_err(invalid)?
+                next_version(latest, text, replaces.as_deref()).map_err(invalid)?
             }
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
@@ -113,7 +115,12 @@ impl AvroRecipe {
         if let Some(change) = compiler.changes.pop() {
             return Err(invalid(change.reason));
         }
-        Ok(recipe(registry.register(&subject, &definition).await?, write, compiler.warning))
+        let mut id = registry.register(&subject, &definition).await;
+        // The registry names only a place in a schema that the user has not written.
+        if let (Err(RegistryError::Refused { message, .. }), Some(reason)) = (&mut id, replaces) {
+            *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
+        }
+        Ok(recipe(id?, write, compiler.warning))
     }
 }
 
@@ -127,7 +134,7 @@ fn is_single(schema: &AvroSchema) -> bool {
 ///
 /// # Errors
 /// The registry would accept the other type, because it does not compare logical types: readers would misread the values.
-fn next_version(latest: &Latest, text: String, replaces: Option<String>) -> Result<(Definition, Parsed), String> {
+fn next_version(latest: &Latest, text: String, replaces: Option<&str>) -> Result<(Definition, Parsed), String> {
     let (definition, parsed) = latest.changed(text)?;
     let roles = Roles { old: "the latest version", new_reads: true };
     match replaces.filter(|_| parsed.differences(&latest.parsed, roles, false).is_empty()) {

@@ -116,7 +116,7 @@ fn add_fields(
         }
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-            let problem = "a field of Protobuf has letters without accents, digits and underscores";
+            let problem = "a field of Protobuf has letters without accents, digits and underscores, and does not begin with a digit";
             return Err(format!("column {name:?}: {problem}: rename it"));
         }
         if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()) {

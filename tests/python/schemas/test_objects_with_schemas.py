@@ -21,6 +21,7 @@ import polars as pl
 import pytest
 from google.protobuf import json_format
 
+import strandline as sl
 from support.random_json import plain
 from support.schemas import Subject, avro, logical, record, seeds
 
@@ -151,11 +152,25 @@ def test_a_number_in_another_unit_than_its_field_warns(topic: Subject, unit: str
     schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
     topic.register(schema)
     for factor in (0, 1, 10**3, 10**6, 10**9) if own else (0, 1):
-        rows = [{"trip": {"stops": [7, 1_700_000_000 * factor]}}] * 2
+        rows = [{"trip": {"stops": [7, (1_700_000_000 if own else 20200102) * factor]}}] * 2
         with warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always")
             assert sent(topic, "avro", rows, pl.DataFrame(rows))[-4:] == [avro(schema, rows[0])] * 4
         assert ["field stops is read as" in str(it.message) for it in warned] == [True] * 2 * (factor not in (0, own))
+
+
+@pytest.mark.parametrize("form", ["json", "avro", "protobuf", "json-schema"])
+def test_arrays_of_pandas_are_lists_and_integers_of_numpy_are_integers(topic: Subject, form: str) -> None:
+    arrays = {"texts": pd.array(["a", "b"]), "kinds": pd.Categorical(["x"]), "ns": pd.array([1]), "at": pd.Index([2])}
+    rows = [arrays | {"id": number} for number in (np.int64(1), np.uint64(1))]
+    sent(topic, form, rows, pd.DataFrame(rows, dtype=object))
+    expected = {"texts": ["a", "b"], "kinds": ["x"], "ns": [1], "at": [2], "id": 1}
+    assert topic.rows("json" if form == "json" else "schema") == [expected] * 4
+
+
+def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> None:
+    with pytest.raises(sl.errors.SchemaRegistryError, match=r'field "note" of \w+: the column is Int64'):
+        sent(topic, "avro", [{"note": "a"}], [{"note": 5}])
 
 
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
