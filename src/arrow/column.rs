@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, Int16Type, Int32Type, Int64Type};
-use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BinaryViewArray, PrimitiveArray};
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BinaryViewArray, PrimitiveArray, RecordBatch};
 use arrow_buffer::{Buffer, NullBuffer, NullBufferBuilder, ScalarBuffer};
 use arrow_data::{ByteView, MAX_INLINE_VIEW_LEN};
 use arrow_schema::ArrowError;
@@ -115,6 +116,24 @@ impl ColumnBuilder {
             Cells::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
         }
     }
+}
+
+/// Returns the batch with its views on copies, if they use less than a quarter of the blocks that they keep in memory.
+pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
+    let views = |column: &ArrayRef| {
+        column.as_binary_view_opt().cloned().or_else(|| Some(column.as_string_view_opt()?.clone().to_binary_view()))
+    };
+    let all = || batch.columns().iter().filter_map(views);
+    // Keys and values share their blocks.
+    let held = all().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
+    if 4 * all().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= held {
+        return Ok(batch);
+    }
+    let copy = |column: &ArrayRef| match views(column) {
+        Some(views) => arrow_cast::cast(&views.gc(), column.data_type()),
+        None => Ok(column.clone()),
+    };
+    RecordBatch::try_new(batch.schema(), batch.columns().iter().map(copy).collect::<Result<_, _>>()?)
 }
 
 /// Returns the view of `value`, which is at `offset` of block number `block`.

@@ -15,6 +15,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::batches;
 
 use super::ScanError;
+use super::column::compacted;
 use super::parallel::{self, Room, Slice};
 use super::problems::Notices;
 use super::rows::{Finished, Rows};
@@ -296,7 +297,8 @@ impl ScanReader {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {
                 self.failed = failed;
-                Ok(Some(batch))
+                // A mapped segment takes no memory of this process, but a response does.
+                Ok(Some(if self.source.is_local() { batch } else { compacted(batch)? }))
             }
         }
     }

@@ -156,6 +156,18 @@ def test_a_timestamp_in_another_unit_warns_on_each_path(
             path()
 
 
+@pytest.mark.parametrize("codec", ["none", "lz4"])
+def test_a_small_table_does_not_keep_its_whole_response(cluster: sl.Cluster, topic: sl.Topic, codec: str) -> None:
+    rows = [{"key": f"{n:020}" if n % 7 else None, "value": f"{n:01000}"} for n in range(2_000)]
+    parts: list[dict[str, Any]] = [{"start": 5, "end": 15}, {"limit": 3}, {"columns": ["key"]}]
+    with sl.connect(cluster.bootstrap_servers) as client, client.producer(compression_type=codec) as producer:
+        producer.send_table(topic.name, rows, key="key", value="value")
+        for part in parts:
+            own, fetched = (pa.table(it.scan(key_format="text", **part)) for it in (topic, client.topic(topic.name)))
+            assert fetched == own
+            assert fetched.get_total_buffer_size() < 100_000, part
+
+
 #: Types of a schema, each with two values in JSON.
 TYPES = [
     (pa.int64(), [1, 2]),
