@@ -7,6 +7,7 @@ The durations are in `test-durations.tsv` in the target folder, the slowest firs
 """
 
 import os
+import signal
 import sys
 from collections import defaultdict
 from collections.abc import Generator
@@ -67,6 +68,11 @@ def pytest_configure() -> None:
     """Refuse to run if `FIRST` lists a file that was moved, because that file would silently start late."""
     if missing := [file for file in RANKS if not (ROOT / file).exists()]:
         raise pytest.UsageError(f"FIRST in tests/conftest.py lists files that do not exist: {', '.join(missing)}")
+
+
+def pytest_sessionstart() -> None:
+    """Let the tests of Ctrl-C work in a background job, which a shell starts with SIGINT ignored."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
