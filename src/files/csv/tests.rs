@@ -1,0 +1,178 @@
+//! Tables as people and spreadsheets write them.
+
+use arrow_array::Array;
+use arrow_array::cast::AsArray;
+
+use super::*;
+
+type Read = Result<(Vec<(Option<String>, String)>, Vec<String>), String>;
+
+fn read(text: &str, options: &CsvOptions) -> Read {
+    let csv = Csv::look(text.as_bytes(), options)?;
+    let mut records = Vec::new();
+    for batch in csv.records(text.as_bytes())? {
+        let batch = batch.unwrap();
+        let (keys, values) = (batch.column(0).as_string::<i64>(), batch.column(1).as_string::<i64>());
+        let key = |row| keys.is_valid(row).then(|| keys.value(row).to_owned());
+        records.extend((0..batch.num_rows()).map(|row| (key(row), values.value(row).to_owned())));
+    }
+    Ok((records, csv.notices.clone()))
+}
+
+fn values(text: &str) -> Vec<String> {
+    let (records, notices) = read(text, &CsvOptions::default()).unwrap();
+    assert_eq!(notices, Vec::<String>::new());
+    records.into_iter().map(|(_, value)| value).collect()
+}
+
+#[test]
+fn a_table_is_the_same_however_its_cells_are_separated() {
+    let plain = "id,name,price,day\n007,\"A, B\",1.50,01/02/2024\n008,,12.25,\n";
+    let expected = [
+        r#"{"id":"007","name":"A, B","price":1.50,"day":"01/02/2024"}"#,
+        r#"{"id":"008","name":null,"price":12.25,"day":null}"#,
+    ];
+    let semicolons = "id;name;price;day\n007;A, B;1,50;01/02/2024\n008;;12,25;\n";
+    for text in [
+        plain.to_owned(),
+        plain.replace('\n', "\r\n"),
+        plain.trim_end().to_owned(),
+        format!("{plain}\n \n\n"),
+        semicolons.to_owned(),
+        semicolons.replace(';', "\t"),
+        semicolons.replace(';', "|"),
+        plain.replace("id,name,price,day", "id, name, price, day"),
+        format!("sep=;\r\n{semicolons}"),
+        semicolons.replace("day", "day;;").replace("2024", "2024;;").replace("25;", "25;;;"),
+    ] {
+        assert_eq!(values(&text), expected, "{text}");
+    }
+}
+
+#[test]
+fn rows_not_sent_and_columns_left_as_text_are_reported() {
+    let text = "Sales of 2024;;\n\nshop;sum;note\nA;1.234;x\nB;5.678;y\n";
+    let (records, notices) = read(text, &CsvOptions { key: Some("shop".to_owned()), ..CsvOptions::default() }).unwrap();
+    assert_eq!(records[0], (Some("A".to_owned()), r#"{"shop":"A","sum":"1.234","note":"x"}"#.to_owned()));
+    assert_eq!(
+        notices,
+        [
+            "line 1 (\"Sales of 2024\") is above the names of the columns: it is not sent",
+            "column \"sum\" is sent as text: 1.234 may be 1.234 or 1234; --decimal makes it a number",
+        ]
+    );
+    let comma = CsvOptions { decimal: Some(Decimal::Comma), ..CsvOptions::default() };
+    assert_eq!(read(text, &comma).unwrap().0[1].1, r#"{"shop":"B","sum":5678,"note":"y"}"#);
+}
+
+#[test]
+fn a_row_without_values_is_sent_or_reported() {
+    assert_eq!(values("a\r\n1\r\n\"\"\r\n2\r\n"), [r#"{"a":1}"#, r#"{"a":null}"#, r#"{"a":2}"#]);
+    for (text, expected) in [("a,b\n1,2\n,\n3,4\n,\n", "line 3 (and 1 more)"), ("a\n1\n\n2\n", "line 3")] {
+        let (records, notices) = read(text, &CsvOptions::default()).unwrap();
+        assert_eq!((records.len(), notices), (2, vec![format!("{expected} is not sent: it has no values")]));
+    }
+}
+
+#[test]
+fn a_row_may_end_before_the_last_column() {
+    let expected = [r#"{"id":1,"name":"Ann","note":"new"}"#, r#"{"id":2,"name":"Bob","note":null}"#];
+    for text in
+        ["id;name;note\n1;Ann;new\n2;Bob\n", "id;name;note\n1;Ann;new\n2;Bob;", "id,name,note\n1,Ann,new\n2,Bob\n"]
+    {
+        assert_eq!(values(text), expected, "{text}");
+    }
+    // Decimal commas split rows too.
+    let prices = "id;name;a;b\n1;Ann;1,5;2,5\n2;Bob;1,5\n3;Eve\n";
+    assert_eq!(values(prices)[1], r#"{"id":2,"name":"Bob","a":1.5,"b":null}"#);
+}
+
+#[test]
+fn empty_cells_after_the_last_column_change_nothing() {
+    let rows = ["1,a", "2,5", ",kg", "Total,7", "-,-", "x,"];
+    let options = CsvOptions { separator: Some(b','), ..CsvOptions::default() };
+    for number in 0..rows.len().pow(4) {
+        let lines = [0, 1, 2, 3].map(|place| rows[number / rows.len().pow(place) % rows.len()]);
+        let with = |end: &str| read(&format!("id,name\n{}{end}", lines.join(end)), &options);
+        assert_eq!(with(",,\n"), with("\n"), "{lines:?}");
+    }
+}
+
+#[test]
+fn units_and_totals_are_no_records() {
+    let rows = "1,160,50.5\n2,170,60\n";
+    let expected = [r#"{"id":1,"height":160,"weight":50.5}"#, r#"{"id":2,"height":170,"weight":60}"#];
+    for (text, line, cell) in [
+        (format!("id,height,weight\n,cm,kg\n{rows}"), 2, "\"cm\" in column \"height\""),
+        (format!("id,height,weight\nno,cm,kg\n{rows}"), 2, "\"no\" in column \"id\""),
+        (format!("id,height,weight\n,-,\n{rows}"), 2, "\"-\" in column \"height\""),
+        (format!("id,height,weight\n-,cm,kg\n{rows}"), 2, "\"cm\" in column \"height\""),
+        (format!("id,height,weight\n{rows}Total,,110.5\n"), 4, "\"Total\" in column \"id\""),
+        (format!("id,height,weight\n{rows}\nSource: survey\n"), 5, "\"Source: survey\" in column \"id\""),
+    ] {
+        let (records, notices) = read(&text, &CsvOptions::default()).unwrap();
+        assert_eq!(records.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), expected, "{text}");
+        let [notice] = &notices[..] else { panic!("{notices:?}") };
+        assert!(notice.starts_with(&format!("line {line} is not sent: it has {cell}")), "{notice}");
+    }
+    let (records, notices) = read("city,temp\nname,\u{b0}C\nOslo,5\nRome,20\n", &CsvOptions::default()).unwrap();
+    assert_eq!((records.len(), notices.len(), &*records[0].1), (2, 1, r#"{"city":"Oslo","temp":5}"#));
+    // One word alone may be a value.
+    let (records, notices) = read("who,price\nAnn,free\nBob,5\nEve,20\n", &CsvOptions::default()).unwrap();
+    assert_eq!((records.len(), &*records[1].1), (3, r#"{"who":"Bob","price":"5"}"#));
+    assert_eq!(notices, ["column \"price\" is sent as text: \"free\" in line 2 is not a number"]);
+    let dates = "day,sales\n2026-01-01,5\n2026-01-02,7\nTotal,12\nMean,6\n";
+    let (records, notices) = read(dates, &CsvOptions::default()).unwrap();
+    assert_eq!((records.len(), notices.len(), &*records[1].1), (2, 2, r#"{"day":"2026-01-02","sales":7}"#));
+    let text = CsvOptions { text: vec!["day".to_owned()], ..CsvOptions::default() };
+    assert_eq!(read(dates, &text).unwrap().0[2].1, r#"{"day":"Total","sales":12}"#);
+    // A word among words is a record.
+    let (records, notices) = read("id,sales\n1,5\nA,7\n2,8\n3,9\nB,12\n", &CsvOptions::default()).unwrap();
+    assert_eq!(records.len(), 5);
+    assert_eq!(notices, ["column \"id\" is sent as text: \"A\" in line 3 is not a number"]);
+    assert_eq!(values("shop,sales\nA,5\nB,7\nTotal,12\n").len(), 3);
+}
+
+#[test]
+fn a_row_with_an_unusual_id_is_a_record_in_each_line() {
+    for (id, line) in ["C536379", "INV-7", "a1"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line))) {
+        let mut rows = ["1,tea,2"; 5].map(str::to_owned);
+        rows[line] = format!("{id},cake,-1");
+        let text = format!("invoice,item,count\n{}\n", rows.join("\n"));
+        assert_eq!(read(&text, &CsvOptions::default()).unwrap().0.len(), 5, "{id} in row {line}");
+    }
+}
+
+#[test]
+fn a_column_of_numbers_with_a_text_names_its_line() {
+    let (records, notices) = read("id,house\n1,5\n2,7\n3,12a\n4,9\n5,n/a\n6,1\n", &CsvOptions::default()).unwrap();
+    assert_eq!(records[2].1, r#"{"id":3,"house":"12a"}"#);
+    assert_eq!(notices, ["column \"house\" is sent as text: \"12a\" in line 4 is not a number"]);
+    let (records, notices) = read("id,x\n1,1.5\n2,n/a\n3,\n4,-\n", &CsvOptions::default()).unwrap();
+    assert_eq!(records[1].1, r#"{"id":2,"x":null}"#);
+    let notice = "column \"x\": \"n/a\" in line 3 (and 1 more) is sent as null; --text \"x\" keeps the text";
+    assert_eq!(notices, [notice]);
+}
+
+#[test]
+fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
+    for (text, expected) in [
+        ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: put texts with ','"),
+        ("a,b\n1,x\n2,\"open\n3,y\n", "line 3 has a quotation mark that is never closed"),
+        ("a,b\n\"1,x\n2,y", "line 2 has a quotation mark that is never closed"),
+        ("a,a\n1,2\n", "line 1 has two columns with the name \"a\""),
+        ("1,2\n3,4\n", "line 1 has numbers instead of column names"),
+        ("a,,c\n1,2,3\n", "column 2 has a value (\"2\" in line 2) but no name"),
+        ("id;name,first\n1;Smith,Ann\n", "its separator may be ',' or ';'"),
+        ("", "it has no line with column names"),
+    ] {
+        let error = read(text, &CsvOptions::default()).unwrap_err();
+        assert!(error.starts_with(expected), "{text:?}: {error}");
+    }
+    assert_eq!(values("a,b\n1,\"x\ny\"\n2,\"cut\n").len(), 2);
+    let none = CsvOptions { header: Some(0), ..CsvOptions::default() };
+    assert_eq!(read("1,x\n3,y\n", &none).unwrap().0[0].1, r#"{"column1":1,"column2":"x"}"#);
+    let third = CsvOptions { header: Some(3), ..CsvOptions::default() };
+    assert_eq!(read("x,y\nz,1\na,b\n3,4\n", &third).unwrap().0, [(None, r#"{"a":3,"b":4}"#.to_owned())]);
+    assert_eq!(values(",a\n0,x\n1,y\n")[1], r#"{"column1":1,"a":"y"}"#);
+}
