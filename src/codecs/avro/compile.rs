@@ -58,7 +58,8 @@ impl<'a> Compiler<'a> {
         let known = schema.get(id);
         let logical = Logical::of_avro(known);
         let misfit = || {
-            let meaning = known.logical().map(|name| format!(" with {name}")).unwrap_or_default();
+            let meanings = branches(schema, id).filter_map(|branch| schema.get(branch).logical());
+            let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
             Misfit::Type(format!("the column is {column}, and the schema has {}{meaning}", schema.described(id)))
         };
         let is_long = matches!(known.kind, Kind::Long);
@@ -122,7 +123,13 @@ impl<'a> Compiler<'a> {
         match self.compile(id, column, all) {
             Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
             Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
-                Ok(Write::Text(flat(column), Box::new(self.compile(id, all, all).map_err(|_| misfit)?)))
+                let text = self.compile(id, all, all).map_err(|_| misfit)?;
+                if matches!(column, DataType::Binary | DataType::LargeBinary) {
+                    let problem = "has bytes beside other kinds of values, so they are written as hexadecimal digits";
+                    self.warning
+                        .get_or_init(|| format!("field {} {problem}: decode them if they are text", self.field));
+                }
+                Ok(Write::Text(flat(column), Box::new(text)))
             }
             write => write,
         }

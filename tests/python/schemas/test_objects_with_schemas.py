@@ -171,6 +171,15 @@ def test_arrays_of_pandas_are_lists_and_integers_of_numpy_are_integers(topic: Su
 def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> None:
     with pytest.raises(sl.errors.SchemaRegistryError, match=r'field "note" of \w+: the column is Int64'):
         sent(topic, "avro", [{"note": "a"}], [{"note": 5}])
+    local, zoned = ([{"at": pd.Timestamp("2026-01-01", tz=zone)}] for zone in (None, "Asia/Tokyo"))
+    with pytest.raises(ValueError, match="long with local-timestamp"):
+        sent(topic, "avro", local, zoned)
+
+
+def test_bytes_that_become_digits_beside_texts_warn(topic: Subject) -> None:
+    with pytest.warns(UserWarning, match="field x has bytes beside other kinds") as warned:
+        sent(topic, "avro", [{"x": "a"}], [{"x": b"a"}], [{"x": b"a"}, {"x": "a"}])
+    assert ([row["x"] for row in topic.rows()], len(warned)) == (["a", "a", "61", "a"], 1)
 
 
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
