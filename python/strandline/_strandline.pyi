@@ -1812,7 +1812,7 @@ class Producer(_Producers):
         data : table
             Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
             batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
-            Or a list of dicts, which needs pyarrow; a field that a dict lacks is null.
+            Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default.
         key : str or list of str, optional
             A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
             `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.

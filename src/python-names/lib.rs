@@ -58,7 +58,7 @@ names! {
     errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, KafkaError, NoOffsetForPartitionError,
         SchemaRegistryError, TlsError, _BY_CODE;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
-    frames = "strandline._sending.frames": exported;
+    frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
     html = "strandline._html": cluster, console, message, topic;
     loops = "strandline._workers.loops": Loop, advise, warn;

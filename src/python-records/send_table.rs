@@ -126,7 +126,8 @@ pub(crate) fn send<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let producer = inner.sender();
     signals::watched(py, |raised| {
-        let (batches, mut plan) = read(data, spec)?;
+        // This may read a whole scan, for which `send_later` would hold up the event loop.
+        let (batches, mut plan) = read(&names::frames::checked.call(py, (data,))?, spec)?;
         let schema = batches.schema();
         let mut batches = Interrupted { batches, raised: raised.clone() }.peekable();
         if let Some((kind, registry)) = with_schema {

@@ -19,10 +19,12 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
+from strandline._scans import reading
 from strandline._sending.duck import wrong_exports
 from strandline._sending.names import check_names
 from strandline._sending.objects import NUMBERS, Absent, Typed, groups_of, has_one_type, single
 from strandline._strandline import _json_texts
+from strandline.scan import Scan
 
 if TYPE_CHECKING:
     import pandas
@@ -108,6 +110,11 @@ class _Columns:
             self.json_columns.append(name)
             return texts
         return [json.loads(text) if text is not None and text.startswith('"') else text for text in texts]
+
+
+def checked(data: object) -> object:
+    """Return a scan with the columns that fit all its values, as for a query, and any other table as it is."""
+    return reading.Exported(reading.for_queries(data._native), True) if isinstance(data, Scan) else data
 
 
 def exported(

@@ -111,6 +111,17 @@ def test_a_copy_has_the_names_of_the_original(
         producer.send_table(copy.name, scan)
 
 
+def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
+    topic, copy = new_topic(), new_topic()
+    for number in range(9_000):
+        producer.send(topic, {"a": 2.5, "late": True} if number == 2_500 else {"a": number})
+    producer.flush()
+    scan = topic.scan(value="json", columns=["value"])
+    assert scan.columns == ["a"]
+    producer.send_table(copy, scan)
+    assert copy.to_pyarrow(value="json", columns=["value"]) == scan.to_pyarrow()
+
+
 @pytest.mark.parametrize("cells", [(5, "n/a"), ([1], [{}]), ({"b": True}, {"b": 1}), (1, 2**70)], ids=str)
 def test_a_copy_of_values_that_were_read_as_text_warns(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, cells: tuple[object, ...]
