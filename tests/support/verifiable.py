@@ -9,6 +9,7 @@ from pathlib import Path
 from .brokers import java_command, properties
 from .load import PARTITIONS, PATIENCE, Acknowledged
 from .tools import MAINS
+from .waiting import until
 
 # By default the tool sets `retries` to 0.
 SETTINGS = {
@@ -38,6 +39,12 @@ class Verifiable:
         self.process = subprocess.Popen([*command, "--command-config", str(config)], stdout=subprocess.PIPE)
         self.reader = threading.Thread(target=self._read, daemon=True)
         self.reader.start()
+        try:
+            # Beside the other clients, the JVM would take far longer to start.
+            until("Java's producer has begun", lambda: any(self.acknowledged) or self.failed)
+        except AssertionError:
+            self.kill()
+            raise
 
     def _read(self) -> None:
         assert self.process.stdout is not None
