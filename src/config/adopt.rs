@@ -43,8 +43,8 @@ const KINDS: [Scope; 3] = [Scope::Producer, Scope::Consumer, Scope::Admin];
 
 const REGISTRY: &str = "they are for serializers with a schema registry";
 const SERIALIZERS: &str = "keys and values are bytes here";
-const PLUGINS: &str = "they name code that is not loaded here";
-const TUNING: &str = "they adjust parts of another client";
+const PLUGINS: &str = "they are for code that is not loaded here";
+const TUNING: &str = "they are for parts of another client";
 const KERBEROS: &str = "they are for brokers, or for the Kerberos binding of another client";
 const STREAMS: &str = "they are for Kafka Streams, Connect or a framework";
 
@@ -219,10 +219,7 @@ where
         }
     }
     let sentence = |(why, names): (&str, Vec<String>)| match names.as_slice() {
-        [name] => format!(
-            "{name} has no effect on {owner}: {}",
-            why.replacen("they are", "it is", 1).replacen("they", "it", 1)
-        ),
+        [name] => format!("{name} has no effect on {owner}: {}", why.replacen("they are", "it is", 1)),
         names => format!("{} have no effect on {owner}: {why}", names.join(", ")),
     };
     adopted.notices = without_effect.into_iter().map(sentence).collect();

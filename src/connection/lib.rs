@@ -119,7 +119,7 @@ impl Stage {
             }
             Stage::LoggingIn => "it does not answer the login",
             Stage::Asking => {
-                "it accepts the connection and does not answer: is it a Kafka broker, and does it expect TLS?"
+                "it accepts the connection and does not answer: does it hang, is it a Kafka broker, and does it expect TLS?"
             }
         }
     }
