@@ -73,9 +73,7 @@ pub trait WritesRows: std::fmt::Debug + Send + Sync {
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String>;
 
     /// Returns the warning about the first row that may be meant otherwise than it was written.
-    fn warning(&self) -> Option<&String> {
-        None
-    }
+    fn warning(&self) -> Option<String>;
 }
 
 /// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the

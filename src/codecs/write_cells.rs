@@ -109,6 +109,13 @@ pub(crate) fn as_text((column, row): At<'_>, own: &DataType) -> Result<ArrayRef,
     Ok(Arc::new(LargeStringArray::from(vec![text.as_deref()])))
 }
 
+/// Returns a warning if the cells that a field gets [`as_text`] are bytes, which may be meant as UTF-8.
+pub(crate) fn bytes_as_text(own: &DataType, field: &str) -> Option<String> {
+    let problem = "has bytes beside other kinds of values, so they are written as hexadecimal digits";
+    matches!(own, DataType::Binary | DataType::LargeBinary)
+        .then(|| format!("field {field} {problem}: decode them if they are text"))
+}
+
 /// How a column has the entries of maps.
 #[derive(Debug)]
 pub(crate) enum Entries {

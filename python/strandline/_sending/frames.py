@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from strandline._optional import needs
 from strandline._scans import reading
 from strandline._sending.duck import wrong_exports
-from strandline._sending.names import check_names
+from strandline._sending.names import check_names, warn_of_range_index
 from strandline._sending.objects import NUMBERS, Absent, Typed, groups_of, has_one_type, single
 from strandline._strandline import _json_texts
 from strandline.scan import Scan
@@ -160,6 +160,8 @@ def exported(
             _check_key_cells([row.get(name) for row in data], name)
     else:
         table = _of_frame(data, columns)
+    if not values:
+        warn_of_range_index(table)
     check_names(table, {*keys, *values} if values else None)
     return table, columns.json_columns
 

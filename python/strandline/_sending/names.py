@@ -1,12 +1,13 @@
-"""Refuses names with U+0000 before a table is exported: pyarrow would cut them there, and polars would abort."""
+"""Finds the names that would not survive the export of a table."""
 
 import sys
+import warnings
 from collections.abc import Collection, Iterator
 from typing import Any
 
 
 def check_names(table: object, sent: Collection[str] | None) -> None:
-    """Check the names in the columns that are sent; `None` means all."""
+    """Refuse U+0000 in the columns that are sent, or in all: pyarrow would cut a name there, and polars would abort."""
     pyarrow, polars = sys.modules.get("pyarrow"), sys.modules.get("polars")
     names: list[str] = []
     if pyarrow is not None and isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
@@ -16,6 +17,17 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
     for name in names:
         if "\0" in name:
             raise ValueError(f"the name {name!r} has U+0000, at which Arrow's C interface ends a name: rename it")
+
+
+def warn_of_range_index(table: object) -> None:
+    """Warn of an index that pandas has stored as a range. It is not sent, because the rows may be sorted since."""
+    pyarrow = sys.modules.get("pyarrow")
+    if pyarrow is None or not isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
+        return
+    for index in (table.schema.pandas_metadata or {}).get("index_columns", ()):
+        if isinstance(index, dict) and index.get("name") not in (None, *table.schema.names):
+            found = f"the index {index['name']!r} of pandas is not sent, because the table has no column for it"
+            warnings.warn(f"{found}: send the frame of to_pandas()", stacklevel=3)
 
 
 def _of_pyarrow(field: Any) -> Iterator[str]:

@@ -14,7 +14,7 @@ use crate::decoded::VALUE;
 use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_part, written_as};
 use crate::logical::Logical;
 use crate::texts::nanos;
-use crate::write_cells::{Entries, NOT_NULL, may_be_whole};
+use crate::write_cells::{Entries, NOT_NULL, bytes_as_text, may_be_whole};
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MAX_DEFAULT: usize = 500;
@@ -124,10 +124,8 @@ impl<'a> Compiler<'a> {
             Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
             Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
                 let text = self.compile(id, all, all).map_err(|_| misfit)?;
-                if matches!(column, DataType::Binary | DataType::LargeBinary) {
-                    let problem = "has bytes beside other kinds of values, so they are written as hexadecimal digits";
-                    self.warning
-                        .get_or_init(|| format!("field {} {problem}: decode them if they are text", self.field));
+                if let Some(sentence) = bytes_as_text(column, self.field) {
+                    self.warning.get_or_init(|| sentence);
                 }
                 Ok(Write::Text(flat(column), Box::new(text)))
             }

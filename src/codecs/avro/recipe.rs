@@ -152,8 +152,8 @@ impl WritesRows for AvroRecipe {
         &self.kinds
     }
 
-    fn warning(&self) -> Option<&String> {
-        self.warning.get()
+    fn warning(&self) -> Option<String> {
+        self.warning.get().cloned()
     }
 
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {

@@ -34,8 +34,8 @@ use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, scalar_type, special};
 use crate::texts::nanos;
 use crate::write_cells::{
-    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, double, float, integer, is_null, may_be_whole, widest,
-    within,
+    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, bytes_as_text, child_of, double, float, integer, is_null,
+    may_be_whole, widest, within,
 };
 use crate::{WritesRows, Written, check_registers};
 use strandline_columns::types::{flat, item_of};
@@ -89,6 +89,20 @@ enum Write {
     Text(DataType, Box<Write>),
     /// Only nulls fit.
     Nothing,
+}
+
+impl Write {
+    /// Returns the first warning about the values of a field, at any depth.
+    fn warning(&self, field: &str) -> Option<String> {
+        match self {
+            Write::Text(own, _) => bytes_as_text(own, field),
+            Write::Group(puts) | Write::Message(puts) => puts.iter().find_map(|put| put.write.warning(&put.name)),
+            Write::Repeated(write) => write.warning(field),
+            Write::Map(.., writes) => writes.iter().find_map(|write| write.warning(field)),
+            Write::Kinds(writes) => writes.iter().find_map(|(_, write)| write.warning(field)),
+            _ => None,
+        }
+    }
 }
 
 impl ProtobufRecipe {
@@ -152,6 +166,10 @@ impl WritesRows for ProtobufRecipe {
 
     fn kinds(&self) -> &[DataType] {
         &self.kinds
+    }
+
+    fn warning(&self) -> Option<String> {
+        self.fields.iter().find_map(|put| put.write.warning(&put.name))
     }
 
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {

@@ -111,6 +111,15 @@ def test_a_copy_has_the_names_of_the_original(
         producer.send_table(copy.name, scan)
 
 
+def test_an_index_that_a_table_has_only_as_a_range_warns(topic: sl.Topic, producer: sl.Producer) -> None:
+    table = pa.table(pd.DataFrame({"v": [1, 2]}, pd.RangeIndex(101, 103, name="id")))
+    producer.send_table(topic, table.to_pandas())
+    producer.send_table(topic, table, value=["v"])
+    for holder in (table, table.to_reader(), *table.to_batches()):
+        with pytest.warns(UserWarning, match="the index 'id' of pandas is not sent"):
+            producer.send_table(topic, holder)
+
+
 def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
     topic, copy = new_topic(), new_topic()
     for number in range(9_000):

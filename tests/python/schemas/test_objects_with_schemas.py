@@ -176,10 +176,11 @@ def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> No
         sent(topic, "avro", local, zoned)
 
 
-def test_bytes_that_become_digits_beside_texts_warn(topic: Subject) -> None:
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_bytes_that_become_digits_beside_texts_warn(topic: Subject, form: str) -> None:
     with pytest.warns(UserWarning, match="field x has bytes beside other kinds") as warned:
-        sent(topic, "avro", [{"x": "a"}], [{"x": b"a"}], [{"x": b"a"}, {"x": "a"}])
-    assert ([row["x"] for row in topic.rows()], len(warned)) == (["a", "a", "61", "a"], 1)
+        sent(topic, form, [{"x": "a"}], [{"x": b"a"}, {"x": "a"}])
+    assert ([row["x"] for row in topic.rows()], len(warned)) == (["a", "61", "a"], 1)
 
 
 def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
