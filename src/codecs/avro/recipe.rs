@@ -116,7 +116,7 @@ impl AvroRecipe {
             return Err(invalid(change.reason));
         }
         let mut id = registry.register(&subject, &definition).await;
-        // The registry names only a place in a schema that the user has not written.
+        // The error of the registry has only a JSON pointer into the generated schema.
         if let (Err(RegistryError::Refused { message, .. }), Some(reason)) = (&mut id, replaces) {
             *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
         }
