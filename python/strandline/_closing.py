@@ -24,10 +24,10 @@ _LAST_THREAD = "strandline-exit"
 _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.WeakKeyDictionary()
 
 
-def watch_exit() -> None:
-    """Prepare for the end of this process, because it has a client."""
+def watch_exit(frames: dict[int, FrameType]) -> None:
+    """Prepare for the end of this process, because it has a client. `frames` has the current one of each thread."""
     global _program
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    frame = frames.get(threading.main_thread().ident or 0)
     while frame is not None:
         _program, frame = frame, frame.f_back
     if "multiprocessing.util" in sys.modules:

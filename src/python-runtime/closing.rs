@@ -140,7 +140,20 @@ fn this_thread() -> u64 {
 
 /// Makes sure that the end of this process closes its clients, also in a child of `multiprocessing`.
 pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
-    names::closing::watch_exit.call(py, ()).map(drop)
+    names::closing::watch_exit.call(py, (current_frames(py)?,)).map(drop)
+}
+
+/// Returns `sys._current_frames()`. Before Python 3.12 it may collect garbage while it locks the list of threads, which is a
+/// deadlock if a thread starts meanwhile (CPython's gh-106883). No bytecode runs here, so no thread finds the collector paused.
+fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+    let (gc, sys) = (py.import("gc")?, py.import("sys")?);
+    let was_enabled = gc.call_method0("isenabled")?.is_truthy()?;
+    gc.call_method0("disable")?;
+    let frames = sys.call_method0("_current_frames");
+    if was_enabled {
+        gc.call_method0("enable")?;
+    }
+    frames
 }
 
 /// The call of `on_revoke` with the partitions that a client still has.

@@ -393,6 +393,35 @@ def test_the_gil_is_free_while_something_waits(cluster: sl.Cluster, topic: sl.To
     assert (done.returncode, done.stdout) == (0, "True\n"), done.stderr
 
 
+def test_a_thread_may_start_while_a_client_collects_garbage() -> None:
+    """Each call is interrupted at another allocation. Freeing a `local` takes the same lock as starting a thread."""
+    done = run("""
+        import gc, threading, strandline as sl
+
+        def use():
+            with sl.connect(cluster.bootstrap_servers) as client:
+                client.producer().close()
+                client.consumer("t").close()
+
+        with sl.Cluster() as cluster:
+            cluster.create_topic("t")
+            use()
+            gc.freeze()
+            for allocations in range(1, 100):
+                gc.collect()
+                garbage = [threading.local()]
+                garbage.append(garbage)
+                del garbage
+                gc.set_threshold(allocations)
+                use()
+            assert gc.isenabled()
+            gc.disable()
+            use()
+            assert not gc.isenabled()
+    """)
+    assert done.returncode == 0, done.stderr
+
+
 def test_the_garbage_collector_may_use_an_object_in_the_middle_of_its_call() -> None:
     """A call that held a lock then would also block all threads, if the collector passed the GIL to one of them."""
     done = run("""
