@@ -33,7 +33,7 @@ use super::objects::ObjectRecipe;
 use super::schema::Column;
 use super::source::SharedSource;
 use super::stored::newest_messages;
-use strandline_codecs::json_schema::write as json_schema;
+use strandline_codecs::json_schema::{marks, write as json_schema};
 use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given};
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
@@ -100,6 +100,8 @@ pub struct TablePlan {
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
     /// A column that takes the place of a scanned field in the value, although no option has named it.
     pub(super) hiding: Option<&'static str>,
+    /// The warning about a column of a value with a schema whose types a scan has lost.
+    pub(super) untyped: Option<String>,
 }
 
 /// How to create a key or a value.
@@ -217,6 +219,7 @@ impl TablePlan {
         let is_in_value =
             |name: &str| matches!(options.value, Made::Rest | Made::RestAndKey) && rest.iter().any(|it| it == name);
         Ok(TablePlan {
+            untyped: None,
             hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
@@ -283,7 +286,7 @@ impl TablePlan {
                     Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
                 }
             };
-            Ok(TablePlan { value, has_schema_id: true, ..self })
+            Ok(TablePlan { value, has_schema_id: true, untyped: fields.iter().find_map(marks::warning), ..self })
         })
     }
 

@@ -88,7 +88,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     pub fn warnings(&self) -> Vec<String> {
         let of_value = match &self.plan.value {
             Recipe::Object(value) => value.warning.get().cloned(),
-            Recipe::Schema(value) => value.warning(),
+            Recipe::Schema(value) => self.plan.untyped.clone().or_else(|| value.warning()),
             Recipe::Null | Recipe::Column(_) => None,
         };
         let of_name = self.plan.hiding.map(|name| {

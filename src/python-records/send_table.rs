@@ -126,8 +126,10 @@ pub(crate) fn send<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let producer = inner.sender();
     signals::watched(py, |raised| {
-        // This may read a whole scan, for which `send_later` would hold up the event loop.
-        let (batches, mut plan) = read(&names::frames::checked.call(py, (data,))?, spec)?;
+        // This may read a whole scan, for which `send_later` would hold up the event loop. Its wider columns may not fit a
+        // schema that takes those which the scan shows.
+        let checked = with_schema.is_none().then(|| names::frames::checked.call(py, (data,))).transpose()?;
+        let (batches, mut plan) = read(checked.as_ref().unwrap_or(data), spec)?;
         let schema = batches.schema();
         let mut batches = Interrupted { batches, raised: raised.clone() }.peekable();
         if let Some((kind, registry)) = with_schema {

@@ -42,13 +42,15 @@ pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
     /// The name of the field that is being compiled.
     field: &'a str,
+    /// Whether a column of decimals fits a field of other numbers.
+    converts_decimals: bool,
     pub(crate) changes: Vec<Change>,
     pub(crate) warning: Warning,
 }
 
 impl<'a> Compiler<'a> {
-    pub(crate) fn new(schema: &'a AvroSchema) -> Compiler<'a> {
-        Compiler { schema, field: VALUE, changes: Vec::new(), warning: Warning::default() }
+    pub(crate) fn new(schema: &'a AvroSchema, converts_decimals: bool) -> Compiler<'a> {
+        Compiler { schema, field: VALUE, converts_decimals, changes: Vec::new(), warning: Warning::default() }
     }
 
     /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
@@ -87,6 +89,7 @@ impl<'a> Compiler<'a> {
                 Write::Decimal { size, precision: u32::try_from(precision).unwrap_or(u32::MAX), scale }
             }
             (_, Some(Logical::Decimal { .. }), _) => return Err(misfit()),
+            _ if column.is_decimal() && !self.converts_decimals => return Err(misfit()),
             (_, Some(own @ (Logical::Timestamp(..) | Logical::Date)), _) if column.is_integer() => {
                 Write::SinceEpoch(own.column(), self.field.to_owned(), self.warning.clone())
             }
@@ -136,6 +139,10 @@ impl<'a> Compiler<'a> {
     /// Compiles each kind of values in a column. The column fits if one of them does; the rows of the others fail.
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<Write, Misfit> {
         let (mut writes, mut fits, mut first) = (Vec::new(), false, None);
+        // Other numbers make the column fit their field, so no new version would take the decimals among them.
+        let converts_decimals = self.converts_decimals;
+        self.converts_decimals |=
+            kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
         for (number, kind) in kinds.iter() {
             let write = self.inner(id, kind.data_type(), written_as(kind, all));
             fits |= write.is_ok() && !kind.data_type().is_null();
@@ -149,6 +156,7 @@ impl<'a> Compiler<'a> {
                 }),
             ));
         }
+        self.converts_decimals = converts_decimals;
         let has_integers = kinds.iter().any(|(_, kind)| kind.data_type().is_integer());
         match first.filter(|_| !fits) {
             // Integers beside floats or decimals are of several kinds too.

@@ -14,10 +14,11 @@
 //!
 //! If the topic's subject has a schema with these fields, it is used as it is, and a row whose value does not fit fails.
 //! Otherwise a new version is the latest one with the fields that it lacks, and the registry decides whether it is
-//! compatible.
+//! compatible. Decimals are converted for a field of other numbers only if the subject takes no version with their type.
 
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
+use strandline_columns::types::{children, flat};
 use strandline_registry::avro::{AvroSchema, Kind, Name};
 use strandline_registry::client::{Latest, RegistryClient, RegistryError};
 use strandline_registry::difference::Roles;
@@ -61,6 +62,23 @@ impl AvroRecipe {
         columns: &[(usize, &Field)],
         alone: bool,
     ) -> Result<AvroRecipe, Error> {
+        match AvroRecipe::find(registry, topic, columns, alone, false).await {
+            Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
+                if columns.iter().any(|(_, column)| has_decimal(column.data_type())) =>
+            {
+                AvroRecipe::find(registry, topic, columns, alone, true).await
+            }
+            found => found,
+        }
+    }
+
+    async fn find(
+        registry: &RegistryClient,
+        topic: &str,
+        columns: &[(usize, &Field)],
+        alone: bool,
+        converts_decimals: bool,
+    ) -> Result<AvroRecipe, Error> {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let latest = registry.latest_version(&subject).await?;
         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
@@ -82,7 +100,7 @@ impl AvroRecipe {
         let mut replaces = None;
         let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Avro(schema))) => {
-                let mut compiler = Compiler::new(schema);
+                let mut compiler = Compiler::new(schema, converts_decimals);
                 let text;
                 (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
                     Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write, compiler.warning)),
@@ -109,7 +127,7 @@ impl AvroRecipe {
             }
         };
         let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
-        let mut compiler = Compiler::new(schema);
+        let mut compiler = Compiler::new(schema, converts_decimals);
         let write = compiler.compile(schema.root(), &kind, &all);
         let write = write.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
         if let Some(change) = compiler.changes.pop() {
@@ -117,11 +135,15 @@ impl AvroRecipe {
         }
         let mut id = registry.register(&subject, &definition).await;
         // The error of the registry has only a JSON pointer into the generated schema.
-        if let (Err(RegistryError::Refused { message, .. }), Some(reason)) = (&mut id, replaces) {
+        if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
             *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
         }
         Ok(recipe(id?, write, compiler.warning))
     }
+}
+
+fn has_decimal(kind: &DataType) -> bool {
+    flat(kind).is_decimal() || children(kind).iter().any(|child| has_decimal(child.data_type()))
 }
 
 /// Returns whether a schema has at most one type beside null, and that is no record.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import io
 import itertools
+import json
 import math
 import random
 import uuid
@@ -134,6 +135,36 @@ def test_a_decimal_fits_each_field_of_numbers_that_keeps_its_digits(topic: Subje
     rows = [{"n": Decimal(n), "x": Decimal(x)} for n, x in cells]
     assert [row for row, _ in topic.producer.send_table(topic.topic, rows, value_format=form).failed] == [1, 3, 4]
     assert [(row["n"], row["x"]) for row in topic.rows()[4:]] == [(0, 0), (-100, -9.99)]
+
+
+@pytest.mark.parametrize("first", [1, 0.5, [0.5]], ids=str)
+def test_decimals_keep_their_type_if_the_subject_takes_it(topic: Subject, first: object) -> None:
+    topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
+    number = Decimal(2**70 + 1)
+    row = {"x": [number] if isinstance(first, list) else number}
+    values = sent(topic, "avro", [{"x": first}], [row])
+    assert values[1] == avro(json.loads(topic.latest()["schema"]), row)
+
+
+def test_decimals_among_other_numbers_fit_their_field(topic: Subject) -> None:
+    sent(topic, "avro", [{"x": 0.5}], *([{"x": other}, {"x": Decimal("2.5")}] for other in (1, 1.5)))
+    assert [row["x"] for row in topic.rows()] == [0.5, 1, 2.5, 1.5, 2.5]
+
+
+def test_a_scan_fits_the_schema_of_the_columns_that_it_shows(topic: Subject) -> None:
+    source = topic.cluster.create_topic(f"{topic.name}-source")
+    for number in range(9_000):
+        topic.producer.send(source, {"a": number} | ({"no name of Avro": 1} if number == 2_500 else {}))
+    topic.producer.flush()
+    with pytest.warns(UserWarning, match="no name of Avro"):
+        assert len(sent(topic, "avro", source.scan(value="json", columns=["value"]))) == 9_000
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> None:
+    topic.send_json({"a": 5}, {"a": "n/a"})
+    with pytest.warns(UserWarning, match='"a" has values of several types as text'):
+        sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"]))
 
 
 def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
