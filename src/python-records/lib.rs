@@ -13,3 +13,24 @@ pub mod queue;
 mod retention;
 mod send_table;
 pub mod transaction;
+
+use pyo3::prelude::*;
+
+/// Adds the classes to the extension module. The code that frees an object is compiled in the crate that adds its class, with
+/// the optimization of that crate.
+pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<async_delivery::AsyncDelivery>()?;
+    module.add_class::<consumer::AsyncConsumer>()?;
+    module.add_class::<consumer::Consumer>()?;
+    module.add_class::<delivery::Delivery>()?;
+    module.add_class::<delivery::RecordMetadata>()?;
+    module.add_class::<message::Message>()?;
+    module.add_class::<producer::AsyncProducer>()?;
+    module.add_class::<producer::Producer>()?;
+    module.add_class::<queue::Job>()?;
+    module.add_class::<queue::NativeAsyncJobs>()?;
+    module.add_class::<queue::NativeJobs>()?;
+    module.add_class::<queue::NativeQueue>()?;
+    module.add_class::<transaction::AsyncTransaction>()?;
+    module.add_class::<transaction::Transaction>()
+}

@@ -58,20 +58,6 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_names::_called_names;
     #[pymodule_export]
-    use strandline_python_records::async_delivery::AsyncDelivery;
-    #[pymodule_export]
-    use strandline_python_records::consumer::{AsyncConsumer, Consumer};
-    #[pymodule_export]
-    use strandline_python_records::delivery::{Delivery, RecordMetadata};
-    #[pymodule_export]
-    use strandline_python_records::message::Message;
-    #[pymodule_export]
-    use strandline_python_records::producer::{AsyncProducer, Producer};
-    #[pymodule_export]
-    use strandline_python_records::queue::{Job, NativeAsyncJobs, NativeJobs, NativeQueue};
-    #[pymodule_export]
-    use strandline_python_records::transaction::{AsyncTransaction, Transaction};
-    #[pymodule_export]
     use strandline_python_runtime::errors::_error_table;
     #[pymodule_export]
     use strandline_python_runtime::{_after_fork, _at_exit};
@@ -91,6 +77,7 @@ mod _strandline {
     #[pymodule_init]
     fn start(module: &Bound<'_, PyModule>) -> PyResult<()> {
         strandline_python_runtime::install(module.py(), module)?;
+        strandline_python_records::add_classes(module)?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }
 }

@@ -3,7 +3,7 @@
 //! Any thread appends records; only the sender removes batches. A partition with unsent batches is on the sender's list
 //! once. Memory is counted by batch: `batch.size` is reserved when a batch is created and released when it is done.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -43,7 +43,8 @@ const FAILED_LIMIT: usize = 10_000;
 pub struct Accumulator {
     config: ProducerConfig,
     clock: SharedClock,
-    topics: RwLock<HashMap<Arc<str>, Arc<TopicQueues>>>,
+    /// Each record looks up its topic, and comparing a few names costs less than hashing one.
+    topics: RwLock<BTreeMap<Arc<str>, Arc<TopicQueues>>>,
     memory: Memory,
     /// `batch.size`, or the larger size that the batches of a table have had.
     largest_batch: AtomicUsize,
