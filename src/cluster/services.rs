@@ -2,19 +2,25 @@
 //!
 //! [`Service`] lists the services. Each has a listener key of its own.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, DefaultBodyLimit, State};
+use axum::body::{Body, HttpBody};
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{DefaultBodyLimit, FromRequest, Request};
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use axum::http::{HeaderMap, HeaderValue, Method, Uri};
-use axum::response::Response;
-use axum::serve::IncomingStream;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures_util::FutureExt;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strandline_broker::Broker;
 use strandline_common::clock::SharedClock;
@@ -24,8 +30,7 @@ use strandline_common::transport::{BoxStream, Listener};
 use strandline_config::Values;
 use strandline_config::listener::{self, Endpoint, ListenerSpec};
 use strandline_console::http;
-use strandline_security::listener::{ListenerSecurity, Logins};
-use tokio::sync::mpsc;
+use strandline_security::listener::ListenerSecurity;
 
 use super::BrokerSettings;
 use super::running::StartError;
@@ -129,8 +134,7 @@ impl ServiceServer {
     /// Answers requests until the node's shutdown begins.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
-        let logins = self.security.logins.clone();
-        if let Some(issuer) = logins.as_ref().and_then(|logins| logins.issuer.clone()) {
+        if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
             let (keeping, stopping) =
                 (issuer.keep_current(settings.transport.clone(), clock.clone()), shutdown.clone());
             shutdown.spawn(async move {
@@ -142,42 +146,14 @@ impl ServiceServer {
         }
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
-        let served = Served { service, broker: Arc::downgrade(broker), logins, clock: clock.clone() };
-        let router = Router::new().fallback(answer).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(Arc::new(served));
-        // A page on the internet can reach this machine through a browser, under a name of its own.
-        let router = match self.address.ip().is_loopback() {
-            true => http::only_from_here(router, vec![self.spec.endpoint.host.clone()]),
-            false => router,
-        };
-        let (sender, ready) = mpsc::channel(64);
-        let address = self.address;
-        shutdown.spawn(accept(self.listener, Arc::new(self.security), sender, clock.clone(), shutdown.clone()));
-        let (ending, ended) = (shutdown.clone(), shutdown.clone());
-        shutdown.spawn(async move {
-            let service = router.into_make_service_with_connect_info::<Client>();
-            let serving = axum::serve(Ready { ready, address }, service).with_graceful_shutdown(async move {
-                ending.begun().await;
-            });
-            let late = async {
-                ended.begun().await;
-                clock.sleep(DRAIN).await;
-            };
-            tokio::select! {
-                _ = serving => {}
-                () = late => {}
-            }
-        });
+        let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
+        let served = Served { service, broker: Arc::downgrade(broker), security: self.security, names, clock };
+        shutdown.spawn(accept(self.listener, Arc::new(served), shutdown.clone()));
     }
 }
 
-/// Accepts connections, and performs their handshakes beside each other.
-async fn accept(
-    listener: Box<dyn Listener>,
-    security: Arc<ListenerSecurity>,
-    ready: mpsc::Sender<(BoxStream, Client)>,
-    clock: SharedClock,
-    shutdown: Shutdown,
-) {
+/// Accepts connections, and serves them beside each other.
+async fn accept(listener: Box<dyn Listener>, served: Arc<Served>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -188,73 +164,52 @@ async fn accept(
             Err(error) => {
                 tracing::debug!(%error, "could not accept a connection over HTTP");
                 tokio::select! {
-                    () = clock.sleep(RETRY) => continue,
+                    () = served.clock.sleep(RETRY) => continue,
                     () = shutdown.begun() => return,
                 }
             }
         };
-        let (security, ready, clock, stopping) = (security.clone(), ready.clone(), clock.clone(), shutdown.clone());
-        shutdown.spawn(async move {
-            let secure = async {
-                match &security.tls {
-                    Some(tls) => tls.accept(stream, clock.monotonic()).await,
-                    None => Ok((stream, None)),
-                }
-            };
-            let secured = tokio::select! {
-                secured = secure => secured,
-                () = clock.sleep(HANDSHAKE) => Err(io::ErrorKind::TimedOut.into()),
-                () = stopping.begun() => return,
-            };
-            match secured {
-                Ok((stream, user)) => {
-                    let client = Client { peer, user: user.map(Principal::user), known: Arc::default() };
-                    // There is no receiver after the server has ended.
-                    let _ = ready.send((stream, client)).await;
-                }
-                Err(error) => tracing::info!(%peer, %error, "a client over HTTP failed its TLS handshake"),
-            }
-        });
+        shutdown.spawn(serve(stream, peer, served.clone(), shutdown.clone()));
+    }
+}
+
+/// Performs the handshake of a connection, and answers its requests.
+async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdown: Shutdown) {
+    let secured = match &served.security.tls {
+        None => Ok((stream, None)),
+        Some(tls) => tokio::select! {
+            secured = tls.accept(stream, served.clock.monotonic()) => secured,
+            () = served.clock.sleep(HANDSHAKE) => Err(io::ErrorKind::TimedOut.into()),
+            () = shutdown.begun() => return,
+        },
+    };
+    let (stream, user) = match secured {
+        Ok(secured) => secured,
+        Err(error) => return tracing::info!(%peer, %error, "a client over HTTP failed its TLS handshake"),
+    };
+    let client = Client { peer, user: user.map(Principal::user), known: Mutex::default() };
+    let service =
+        service_fn(|request| answer(&served, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
+    let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+    // A connection that fails concerns only its client.
+    tokio::select! {
+        _ = &mut connection => return,
+        () = shutdown.begun() => connection.as_mut().graceful_shutdown(),
+    }
+    tokio::select! {
+        _ = connection => {}
+        () = served.clock.sleep(DRAIN) => {}
     }
 }
 
 /// A connection's client.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Client {
     peer: SocketAddr,
     /// The principal of its certificate.
     user: Option<Principal>,
     /// The last login and its time, because checking a password takes a moment.
-    known: Arc<Mutex<Option<(String, Principal, Duration)>>>,
-}
-
-/// The connections whose handshake is complete.
-struct Ready {
-    ready: mpsc::Receiver<(BoxStream, Client)>,
-    address: SocketAddr,
-}
-
-impl axum::serve::Listener for Ready {
-    type Io = BoxStream;
-    type Addr = Client;
-
-    async fn accept(&mut self) -> (BoxStream, Client) {
-        match self.ready.recv().await {
-            Some(ready) => ready,
-            // The node stops.
-            None => std::future::pending().await,
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<Client> {
-        Ok(Client { peer: self.address, user: None, known: Arc::default() })
-    }
-}
-
-impl Connected<IncomingStream<'_, Ready>> for Client {
-    fn connect_info(stream: IncomingStream<'_, Ready>) -> Client {
-        stream.remote_addr().clone()
-    }
+    known: Mutex<Option<(String, Principal, Duration)>>,
 }
 
 /// What answers need.
@@ -262,14 +217,16 @@ struct Served {
     service: Service,
     /// A client that reads slowly must not keep the broker's data dir locked.
     broker: Weak<Broker>,
-    logins: Option<Arc<Logins>>,
+    security: ListenerSecurity,
+    /// Its name if it listens on loopback, which a page on the internet can reach through a browser, under a name of its own.
+    names: Option<[String; 1]>,
     clock: SharedClock,
 }
 
 impl Served {
     /// Returns the principal of a request; `None` if it must log in.
     async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
-        let Some(logins) = &self.logins else { return Some(client.user.clone().unwrap_or_default()) };
+        let Some(logins) = &self.security.logins else { return Some(client.user.clone().unwrap_or_default()) };
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         let known = client.known.lock().clone();
@@ -282,20 +239,21 @@ impl Served {
     }
 }
 
-async fn answer(
-    State(served): State<Arc<Served>>,
-    ConnectInfo(client): ConnectInfo<Client>,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Response {
+async fn answer(served: &Served, client: &Client, request: Request) -> Response {
+    let (Parts { method, uri, headers, .. }, body) = request.into_parts();
+    if let Some(reason) = served.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
+        return (StatusCode::FORBIDDEN, reason).into_response();
+    }
+    let body = match whole(body).await {
+        Ok(body) => body,
+        Err(refusal) => return refusal.into_response(),
+    };
     let service = served.service;
     if http::is_from_another_site(&headers) {
         return service.refuse(403, "this request comes from another website", &headers);
     }
     let Some(broker) = served.broker.upgrade() else { return service.refuse(503, "the broker is stopping", &headers) };
-    let Some(principal) = served.principal(&broker, &client, &headers).await else {
+    let Some(principal) = served.principal(&broker, client, &headers).await else {
         let mut response = service.refuse(401, "Unauthorized: log in with a user of the Kafka cluster", &headers);
         let scheme = HeaderValue::try_from(format!("Basic realm=\"{}\"", service.name()));
         response.headers_mut().extend(scheme.ok().map(|scheme| (WWW_AUTHENTICATE, scheme)));
@@ -303,4 +261,14 @@ async fn answer(
     };
     let request = HttpRequest { method: &method, uri: &uri, headers: &headers, body };
     service.answer(&broker, request, (&principal, client.peer.ip())).await
+}
+
+/// Reads a body of at most [`MAX_BODY`].
+async fn whole(body: Body) -> Result<Bytes, BytesRejection> {
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
+    let mut request = Request::new(body);
+    DefaultBodyLimit::max(MAX_BODY).apply(&mut request);
+    Bytes::from_request(request, &()).await
 }

@@ -82,8 +82,8 @@ async fn check(State(names): State<Arc<Vec<String>>>, request: Request, next: Ne
     }
 }
 
-/// Returns why a request with these headers is refused.
-fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
+/// Returns why [`only_from_here`] refuses a request with these headers.
+pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -189,3 +190,24 @@ def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Pat
         broker.send_signal(signal.SIGTERM)
         assert broker.wait(30) == 0
     assert json.loads(told) == {"id": 1, "note": "late"}
+
+
+def test_one_connection_gets_many_answers_and_ends_with_its_cluster() -> None:
+    def ask(method: str, body: bytes | None = None, **headers: str) -> tuple[int, bytes]:
+        connection.request(method, "/config", body, headers)
+        with connection.getresponse() as response:
+            return response.status, response.read()
+
+    with sl.Cluster(schema_registry=True) as cluster:
+        connection = HTTPConnection(cluster.schema_registry_url.removeprefix("http://"), timeout=60)
+        assert ask("GET", Host="elsewhere.example")[0] == 403
+        first = connection.sock
+        assert ask("HEAD")[1] == b""
+        assert ask("PUT", b'{"compatibility": "NONE"}'.ljust(16 << 20))[0] == 200
+        assert b"NONE" in ask("GET")[1]
+        assert connection.sock is first
+        assert ask("PUT", bytes((16 << 20) + 1))[0] == 413
+        connection.close()
+        assert ask("GET")[0] == 200
+    assert connection.sock.recv(1) == b""
+    connection.close()
