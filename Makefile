@@ -32,14 +32,15 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
 RELEASE := 441a07b
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
+RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 
-# Runs the Python tests that match a marker expression: JOBS at once, and then those that need the machine alone. The
+# Runs the Python tests that match a marker expression: JOBS at once, except those that need the machine alone. The
 # faulthandler ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
 JOBS ?= 3
 TIMEOUT := 300
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} STRANDLINE_RELEASED_BIN=$(RELEASED) $(BIN)/python -m pytest \
 	--durations 10 --timeout $(TIMEOUT) -o faulthandler_timeout=$$(($(TIMEOUT) + 30)) -o faulthandler_exit_on_timeout=true
-pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadfile && $(PYTEST) -m '($(1)) and alone'
+pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadfile
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -48,16 +49,19 @@ demo: $(VENV)/quick/.complete ## send a year of flights through three brokers, o
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
 	$(VENV)/quick/bin/strandline demo --brokers 3
 
+# Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
 test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and Python
-	$(MAKE) --no-print-directory test-rust STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk'
-	$(MAKE) --no-print-directory test-python
+	cargo test $(LOCKED) $(ALL) --no-run
+	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
+	status=0; $(MAKE) --no-print-directory test-python || status=1; \
+	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: ## run the tests of the Rust code
 	cargo test $(LOCKED) $(ALL) --no-run
-	cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP) & whole=$$!; \
+	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) & whole=$$!; \
 	cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || { wait $$whole; exit 1; }; wait $$whole
 
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
@@ -75,7 +79,7 @@ TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) peers ## run what is too long for CI: many seeds, long faults, other systems
-	status=0; $(call pytest,long or soak) || status=1; \
+	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
 	$(MAKE) --no-print-directory --keep-going demo doc macos windows test-portable licenses workflows || status=1; exit $$status
 

@@ -149,14 +149,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     return TogetherScheduling(config, log)
 
 
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Let the step of a target that runs the tests with the marker `alone` succeed if the target has none."""
-    if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and session.config.option.markexpr.endswith(
-        "and alone"
-    ):
-        session.exitstatus = pytest.ExitCode.OK
-
-
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Add the tests of this run to those of earlier runs."""
