@@ -32,7 +32,6 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
 RELEASE := 441a07b
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
-RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 
 # Runs the Python tests that match a marker expression: JOBS at once, except those that need the machine alone. The
 # faulthandler ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
@@ -49,12 +48,9 @@ demo: $(VENV)/quick/.complete ## send a year of flights through three brokers, o
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
 	$(VENV)/quick/bin/strandline demo --brokers 3
 
-# Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
 test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and Python
-	cargo test $(LOCKED) $(ALL) --no-run
-	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
-	status=0; $(MAKE) --no-print-directory test-python || status=1; \
-	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
+	$(MAKE) --no-print-directory test-rust STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk'
+	$(MAKE) --no-print-directory test-python
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
 test-rust: export RUST_TEST_THREADS ?= 3
