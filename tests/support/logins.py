@@ -186,7 +186,7 @@ def strandline(login: Login) -> str:
             with client.producer() as producer:
                 producer.send(login.topic, "x").result(60)
             with client.consumer(login.topic, group_id=login.group, auto_offset_reset="earliest") as consumer:
-                assert consumer.poll(timeout=120), login
+                next(iter(consumer))
     except sl.KafkaError as error:
         return type(error).__name__
     return PASSED

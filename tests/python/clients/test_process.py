@@ -393,7 +393,7 @@ def test_the_gil_is_free_while_something_waits(cluster: sl.Cluster, topic: sl.To
     assert (done.returncode, done.stdout) == (0, "True\n"), done.stderr
 
 
-def test_a_thread_may_start_while_a_client_collects_garbage() -> None:
+def test_a_garbage_collection_during_connect_is_no_deadlock() -> None:
     """Each call is interrupted at another allocation. Freeing a `local` takes the same lock as starting a thread."""
     done = run("""
         import gc, threading, strandline as sl
