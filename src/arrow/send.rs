@@ -87,9 +87,9 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
         let of_value = match &self.plan.value {
-            Recipe::Object(value) => value.warning.get().cloned(),
-            Recipe::Schema(value) => self.plan.untyped.clone().or_else(|| value.warning()),
-            Recipe::Null | Recipe::Column(_) => None,
+            Recipe::Object(value) => [value.warning.get().cloned(), None],
+            Recipe::Schema(value) => [self.plan.untyped.clone(), value.warning()],
+            Recipe::Null | Recipe::Column(_) => [None, None],
         };
         let of_name = self.plan.hiding.map(|name| {
             format!(
@@ -103,7 +103,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                  column in value too, or round it"
             )
         });
-        of_value.into_iter().chain(of_name).chain(of_time).collect()
+        of_value.into_iter().flatten().chain(of_name).chain(of_time).collect()
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned

@@ -167,6 +167,14 @@ def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> 
         sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"]))
 
 
+def test_the_warning_about_text_does_not_hide_that_about_a_unit(topic: Subject) -> None:
+    topic.send_json(*({"a": cell, "at": 1_700_000_000} for cell in (5, "n/a")))
+    table = topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"])
+    topic.register(record("Row", a="string", at=logical("long", "timestamp-millis")))
+    with pytest.warns(UserWarning, match="several types"), pytest.warns(UserWarning, match="field at is read as"):
+        sent(topic, "avro", table)
+
+
 def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
     kinds = ["long", "double", logical("bytes", "decimal", precision=9, scale=2)]
     schema, rows = (
