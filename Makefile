@@ -53,6 +53,7 @@ test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and P
 	$(MAKE) --no-print-directory test-python
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
+# The trap lets Ctrl-C end the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: ## run the tests of the Rust code
@@ -64,7 +65,7 @@ test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests of the Python pack
 	$(call pytest,not peer and not long)
 
 test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
-	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable
+	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
 
 test-peers: TIMEOUT := 900
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos or an S3 server

@@ -2340,7 +2340,7 @@ class Message:
     >>> from strandline import Cluster
     >>> with Cluster() as cluster:
     ...     cluster.producer().send("flights", key=b"UA", value=b"EWR-IAH").result().offset
-    ...     [message] = cluster.consumer("flights", start="earliest", stop_at_end=True)
+    ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
     ...     message.key, message.value, message.partition, message.offset
     0
     (b'UA', b'EWR-IAH', 0, 0)
@@ -2427,7 +2427,7 @@ class Message:
         >>> from strandline import Cluster
         >>> with Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         ...     _ = producer.send_table("flights", pl.DataFrame({"carrier": ["UA"], "delay": [11]}), value_format="avro")
-        ...     [message] = cluster.consumer("flights", start="earliest", stop_at_end=True)
+        ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
         ...     print(message.decode())
         {'carrier': 'UA', 'delay': 11}
         """
