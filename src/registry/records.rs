@@ -11,8 +11,11 @@
 //! | `NOOP`, others | skipped |
 
 use serde_json::{Map, Value, json};
+use strandline_json::raw::{self, Member};
+use strandline_json::{Strictness, check};
 
 use super::definition::{Definition, SchemaType};
+use super::document::Document;
 
 /// A record.
 #[derive(Debug, Clone)]
@@ -94,36 +97,22 @@ impl Record {
     /// # Errors
     /// What is wrong with it.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, String> {
-        let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).map_err(|error| error.to_string());
-        let key = parse(key)?;
-        let value = value.map(parse).transpose()?;
-        let subject = key.get("subject").and_then(Value::as_str).map(str::to_owned);
+        let (key, value) = (Object::parse(key)?, value.map(Object::parse).transpose()?);
+        let subject = key.text("subject");
         let named = || subject.clone().ok_or_else(|| "its key has no subject".to_owned());
-        let number = |value: &Value, name| value.get(name).and_then(Value::as_i64).and_then(|n| i32::try_from(n).ok());
-        Ok(match key.get("keytype").and_then(Value::as_str).unwrap_or_default() {
+        Ok(match key.text("keytype").as_deref().unwrap_or_default() {
             "SCHEMA" => Some(Record::Schema {
                 subject: named()?,
-                version: number(&key, "version").ok_or("its key has no version")?,
+                version: key.number("version").ok_or("its key has no version")?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
-            "CONFIG" => {
-                let config = value.map(|value| match value {
-                    Value::Object(config) => {
-                        let settings = config.into_iter().filter(|(key, value)| key != "subject" && !value.is_null());
-                        Ok(settings.collect())
-                    }
-                    _ => Err("its value is no object".to_owned()),
-                });
-                Some(Record::Config(subject, config.transpose()?))
-            }
+            "CONFIG" => Some(Record::Config(subject, value.map(|it| it.trees(|name| name != "subject")).transpose()?)),
             "MODE" => {
-                let mode =
-                    value.map(|value| value.get("mode").and_then(Value::as_str).unwrap_or("READWRITE").to_owned());
-                Some(Record::Mode(subject, mode))
+                Some(Record::Mode(subject, value.map(|it| it.text("mode").unwrap_or_else(|| "READWRITE".into()))))
             }
             // A deleted record of these kinds has no meaning: the versions have records of their own.
             "DELETE_SUBJECT" => match value {
-                Some(value) => Some(Record::DeleteSubject(named()?, number(&value, "version").unwrap_or(i32::MAX))),
+                Some(value) => Some(Record::DeleteSubject(named()?, value.number("version").unwrap_or(i32::MAX))),
                 None => None,
             },
             "CLEAR_SUBJECT" if value.is_some() => Some(Record::ClearSubject(named()?)),
@@ -148,18 +137,42 @@ impl StoredSchema {
         Value::Object(value)
     }
 
-    fn read(value: &Value) -> Result<StoredSchema, String> {
-        let text = |key: &str| value.get(key).and_then(Value::as_str);
-        let kind = match text("schemaType") {
+    fn read(value: &Object<'_>) -> Result<StoredSchema, String> {
+        let kind = match value.text("schemaType") {
             None => SchemaType::Avro,
-            Some(name) => SchemaType::named(name).ok_or_else(|| format!("its schema type is {name:?}"))?,
+            Some(name) => SchemaType::named(&name).ok_or_else(|| format!("its schema type is {name:?}"))?,
         };
-        let id = value.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        let rest = value.trees(|name| !matches!(name, "subject" | "version" | "id" | "schema" | "deleted"))?.into();
         Ok(StoredSchema {
-            id: id.ok_or("it has no id")?,
-            definition: Definition::new(kind, text("schema").ok_or("it has no schema")?).described_by(value),
-            is_deleted: value.get("deleted").and_then(Value::as_bool).unwrap_or(false),
+            id: value.number("id").ok_or("it has no id")?,
+            definition: Definition::new(kind, value.text("schema").ok_or("it has no schema")?).described_by(&rest),
+            is_deleted: raw::get(&value.0, "deleted") == Some(b"true"),
         })
+    }
+}
+
+/// The members of a key or a value. A tree for each record would slow the start of a large registry.
+struct Object<'a>(Vec<Member<'a>>);
+
+impl Object<'_> {
+    fn parse(json: &[u8]) -> Result<Object<'_>, String> {
+        str::from_utf8(json).map_err(|error| error.to_string())?;
+        check(json, Strictness::Standard).map_err(|error| error.to_string())?;
+        Ok(Object(raw::members(json).ok_or("it is no object")?))
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        Some(raw::string(raw::get(&self.0, name)?)?.into_owned())
+    }
+
+    fn number(&self, name: &str) -> Option<i32> {
+        str::from_utf8(raw::get(&self.0, name)?).ok()?.parse().ok()
+    }
+
+    /// Returns the chosen members that are not null.
+    fn trees(&self, is_chosen: fn(&str) -> bool) -> Result<Map<String, Value>, String> {
+        let chosen = self.0.iter().filter(|(name, json)| is_chosen(name) && *json != b"null");
+        chosen.map(|(name, json)| Ok((name.to_string(), Document::parse(json)?.root().clone()))).collect()
     }
 }
 
@@ -193,8 +206,12 @@ mod tests {
     #[test]
     fn records_are_read_as_they_were_written() {
         let reference = crate::Reference { name: "a.proto".to_owned(), subject: "a".to_owned(), version: 3 };
-        let definition =
-            Definition { references: vec![reference], ..Definition::new(SchemaType::Protobuf, "message A {}") };
+        let definition = Definition {
+            references: vec![reference],
+            metadata: Some(json!({"properties": {"z": "\"Köln\"", "a": [null, 0.1, u64::MAX]}})),
+            rule_set: Some(json!({"domainRules": []})),
+            ..Definition::new(SchemaType::Protobuf, "// \u{1}😀\\\nmessage A {}")
+        };
         let schema = StoredSchema { id: 7, definition, is_deleted: true };
         let level = Map::from_iter([("compatibilityLevel".to_owned(), Value::from("FULL"))]);
         for record in [
@@ -215,7 +232,9 @@ mod tests {
     fn unknown_records_are_skipped_and_damaged_ones_are_errors() {
         assert!(Record::decode(br#"{"keytype":"NOOP","magic":0}"#, None).unwrap().is_none());
         assert!(Record::decode(br#"{"keytype":"CONTEXT","context":".c"}"#, Some(b"{}")).unwrap().is_none());
-        assert!(Record::decode(b"x", None).is_err());
+        for key in [&b"x"[..], br#"{"keytype":"MODE",}"#, b"{\"keytype\":\"MODE\",\"subject\":\"\xff\"}"] {
+            assert!(Record::decode(key, None).is_err());
+        }
         assert!(Record::decode(br#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#, Some(b"{}")).is_err());
     }
 }
