@@ -6,18 +6,17 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{
-    ArrayRef, BinaryViewArray, BooleanArray, DictionaryArray, FixedSizeBinaryArray, ListArray, NullArray,
-    PrimitiveArray, StringArray, StringViewArray, StructArray, make_array,
+    ArrayRef, BooleanArray, DictionaryArray, FixedSizeBinaryArray, ListArray, NullArray, PrimitiveArray, StringArray,
+    StructArray, make_array,
 };
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBuffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, Fields};
 
 use strandline_columns::types::{Path, pair_of};
-use strandline_columns::{byte_array, map_array};
+use strandline_columns::{byte_array_as, map_array};
 
 use crate::budget::Budget;
 use crate::decoded::{Decoded, MISFIT};
@@ -104,17 +103,7 @@ impl Run {
     }
 
     fn finish(self, kind: &DataType, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
-        let (ends, bytes) = (offsets(self.ends)?, Buffer::from_vec(self.bytes));
-        Ok(match kind {
-            DataType::Utf8View => {
-                Arc::new(StringViewArray::from(byte_array(true, ends, bytes, nulls)?.as_string::<i32>()))
-            }
-            DataType::BinaryView => {
-                Arc::new(BinaryViewArray::from(byte_array(false, ends, bytes, nulls)?.as_binary::<i32>()))
-            }
-            DataType::Utf8 | DataType::Binary => byte_array(kind.is_string(), ends, bytes, nulls)?,
-            _ => byte_array(kind.is_string(), ends.into_iter().map(i64::from).collect(), bytes, nulls)?,
-        })
+        byte_array_as(kind, offsets(self.ends)?, Buffer::from_vec(self.bytes), nulls)
     }
 
     fn cut(&mut self, len: usize) {

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{
-    Array, ArrayRef, BooleanArray, GenericBinaryArray, GenericStringArray, MapArray, OffsetSizeTrait, StructArray,
+    Array, ArrayRef, BinaryViewArray, BooleanArray, GenericBinaryArray, GenericStringArray, MapArray, OffsetSizeTrait,
+    StringViewArray, StructArray,
 };
 use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer};
 use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, FieldRef};
 use arrow_select::filter::filter;
 
-use crate::types::children;
+use crate::types::{children, flat};
 
 /// The number of entries from which the keys of a map are looked up in a hash table.
 const MANY: usize = 16;
@@ -26,6 +27,21 @@ pub fn byte_array<O: OffsetSizeTrait>(is_text: bool, ends: Vec<O>, bytes: Buffer
     Ok(match is_text {
         true => Arc::new(GenericStringArray::try_new(ends, bytes, nulls)?),
         false => Arc::new(GenericBinaryArray::try_new(ends, bytes, nulls)?),
+    })
+}
+
+/// Returns such an array with the views or the large offsets of `kind`, if it has them. Arrow's cast would do the same, but
+/// `pip install .` does not optimize it.
+pub fn byte_array_as(kind: &DataType, ends: Vec<i32>, bytes: Buffer, nulls: Nulls) -> Assembled {
+    let is_text = flat(kind).is_string();
+    if matches!(kind, DataType::LargeUtf8 | DataType::LargeBinary) {
+        return byte_array(is_text, ends.into_iter().map(i64::from).collect(), bytes, nulls);
+    }
+    let array = byte_array(is_text, ends, bytes, nulls)?;
+    Ok(match kind {
+        DataType::Utf8View => Arc::new(StringViewArray::from(array.as_string::<i32>())),
+        DataType::BinaryView => Arc::new(BinaryViewArray::from(array.as_binary::<i32>())),
+        _ => array,
     })
 }
 

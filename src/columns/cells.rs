@@ -10,7 +10,7 @@ use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
 use strandline_json::{Lead, Reader, Type, number, raw};
 
-use crate::arrays::{byte_array, map_array};
+use crate::arrays::{byte_array_as, map_array};
 use crate::decoder::Misfit;
 use crate::modes::Inferred;
 use crate::scalars::{self, Double, Parse, Rules};
@@ -25,8 +25,6 @@ const MAX_EXPECTED: usize = 4096;
 /// What the columns have found in the current value.
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// Whether the whole value is UTF-8.
-    pub(crate) is_utf8: bool,
     /// Each with the position after it.
     pub(crate) misfits: Vec<(usize, Misfit)>,
     pub(crate) left_out: Vec<String>,
@@ -158,8 +156,13 @@ impl Column {
                 Some(number) => cells.push(number),
                 None => return self.read_other(json, notes),
             },
-            (b'"', Cells::Texts(bytes, ends)) if notes.is_utf8 => {
+            (b'"', Cells::Texts(bytes, ends)) => {
+                let start = json.position();
                 json.text(bytes)?;
+                let text = json.since(start);
+                if !text.is_ascii() && simdutf8::basic::from_utf8(text).is_err() {
+                    return self.misfit(text, json, notes);
+                }
                 ends.push(i32::try_from(bytes.len()).ok()?);
             }
             (b'-' | b'0'..=b'9', Cells::Doubles(cells, double, _)) => {
@@ -300,8 +303,9 @@ impl Column {
             (Cells::Numbers(cells, ..), kind) => {
                 make_array(ArrayData::builder(kind).len(self.rows).add_buffer(cells.into()).nulls(nulls).build()?)
             }
-            (Cells::Texts(bytes, ends), _) => byte_array(true, ends, bytes.into(), nulls)?,
-            (Cells::Bytes(bytes, ends), _) => byte_array(false, ends, bytes.into(), nulls)?,
+            (Cells::Texts(bytes, ends) | Cells::Bytes(bytes, ends), _) => {
+                byte_array_as(self.field.data_type(), ends, bytes.into(), nulls)?
+            }
             (Cells::Lists(items, ends), _) => Arc::new(ListArray::try_new(
                 items.field.clone(),
                 OffsetBuffer::new(ends.into()),
@@ -388,7 +392,7 @@ impl Object {
     ) -> Option<Option<usize>> {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
-        if column.is_none() && (self.notes_others || !notes.is_utf8 || name.contains(&0)) {
+        if column.is_none() && (self.notes_others || !name.is_ascii() || name.contains(&0)) {
             let name = raw::lossy(name);
             column = self.find(column_name(&name).as_bytes(), guess);
             notes.left_out.extend((column.is_none() && self.notes_others).then(|| format!("{}{name}", self.prefix)));

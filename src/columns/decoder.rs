@@ -128,7 +128,6 @@ impl JsonBuilder {
 
     #[inline]
     fn read(&mut self, value: &[u8]) -> Result<(), String> {
-        self.notes.is_utf8 = simdutf8::basic::from_utf8(value).is_ok();
         let mut json = Reader::new(value);
         let read = match json.peek() {
             Some(b'{') => self.object.read(&mut json, self.rows, &mut self.notes),

@@ -24,7 +24,7 @@ mod scalars;
 pub mod types;
 mod values;
 
-pub use arrays::{byte_array, map_array};
+pub use arrays::{byte_array, byte_array_as, map_array};
 pub use decoder::{BadValue, DecodedJson, JsonBuilder, Misfit, Reason, check, count, decode};
 pub use infer::{Inference, settled};
 pub use modes::{Binary, Inferred};

@@ -153,6 +153,20 @@ fn a_large_double_is_no_integer() {
 
 proptest! {
     #[test]
+    fn a_text_is_read_if_it_is_utf8_and_reported_otherwise(
+        texts in prop::collection::vec(prop::collection::vec(prop::sample::select(&b"aaa\xc3\xa9\xff"[..]), 0..4), 0..8),
+        kind in prop::sample::select(vec![DataType::Utf8, DataType::LargeUtf8, DataType::Utf8View]),
+    ) {
+        let mut builder = JsonBuilder::new(&one(kind), Inferred::No);
+        texts.iter().for_each(|text| builder.push(Some(&[b"{\"a\":\"", &text[..], b"\"}"].concat())));
+        let decoded = builder.finish().unwrap();
+        let expected: Vec<_> = texts.iter().map(|text| str::from_utf8(text).ok()).collect();
+        let column = arrow_cast::cast(&decoded.columns[0], &DataType::Utf8).unwrap();
+        prop_assert_eq!(&column.as_string::<i32>().iter().collect::<Vec<_>>(), &expected);
+        prop_assert!(decoded.bad.iter().map(|bad| bad.row).eq((0..texts.len()).filter(|row| expected[*row].is_none())));
+    }
+
+    #[test]
     fn a_missing_or_extra_comma_is_an_error(
         items in prop::collection::vec((r#"-7|true|false|null|"a,"|"\\""|"\\\\"|\[\]|\{"b":1\}"#, ", ?|,| |,,"), 0..4),
         between in ",|| ,,",
