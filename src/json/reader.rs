@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a number, and returns its text.
-    #[inline]
+    #[inline(always)]
     pub fn number(&mut self) -> Option<&'a [u8]> {
         let (start, allows_words) = (self.at, self.strictness != Strictness::Standard);
         match self.rest() {
@@ -352,7 +352,7 @@ impl<'a> Reader<'a> {
             b'n' => self.literal(b"null"),
             _ => {
                 let digits = Digits::of(self.rest()).count;
-                if matches!(first, b'1'..=b'9') && self.rest().get(digits) == Some(&b',') {
+                if matches!(first, b'1'..=b'9') && matches!(self.rest().get(digits), Some(b',' | b'}' | b']')) {
                     self.at += digits;
                     return Some(());
                 }

@@ -332,7 +332,7 @@ fn read_record<'a>(body: &'a [u8], at: &mut usize) -> Result<RawRecord<'a>, &'st
 }
 
 /// Reads a length and that many bytes. The outer `None` means malformed, the inner one null.
-#[inline]
+#[inline(always)]
 fn read_bytes<'a>(record: &'a [u8], at: &mut usize) -> Option<Option<&'a [u8]>> {
     let length = read_varint(record, at)?;
     if length == -1 {

@@ -8,7 +8,7 @@ pub(crate) const MAX_VARINT: usize = 5;
 pub(crate) const MAX_VARLONG: usize = 10;
 
 /// Reads a 32-bit number at `*at` and moves `*at` after it.
-#[inline]
+#[inline(always)]
 pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
     // Most numbers in records take one byte.
     let first = *bytes.get(*at)?;
@@ -21,7 +21,7 @@ pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
 }
 
 /// Reads a 64-bit number at `*at` and moves `*at` after it.
-#[inline]
+#[inline(always)]
 pub(crate) fn read_varlong(bytes: &[u8], at: &mut usize) -> Option<i64> {
     let first = *bytes.get(*at)?;
     if first < 0x80 {
