@@ -184,8 +184,8 @@ struct Split {
     separator: u8,
     /// The number of cells in the first row that it splits, which usually has the names.
     width: usize,
-    /// How well the rows suit a table: the number of rows that it splits into at most so many cells, of later rows that it
-    /// does not split, and of rows before the first.
+    /// How well the rows suit a table: the number of lines in rows that it splits into at most so many cells, of later rows
+    /// that it does not split, and of rows before the first.
     order: (usize, Reverse<usize>, Reverse<usize>),
 }
 
@@ -205,17 +205,18 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
 }
 
 fn split(beginning: &[u8], separator: u8) -> Option<Split> {
-    let text = Unpadded::new(beginning, separator);
+    // The last line may be incomplete.
+    let is_cut = beginning.len() as u64 == BEGINNING;
+    let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
+    let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
-    let mut counts: Vec<usize> = reader.into_byte_records().map_while(Result::ok).map(|record| record.len()).collect();
-    if beginning.len() as u64 == BEGINNING {
-        // The last row may be incomplete.
-        counts.pop();
-    }
-    let first = counts.iter().position(|count| *count > 1)?;
-    let width = counts[first];
-    let fitting = counts.iter().filter(|count| (2..=width).contains(*count)).count();
-    let whole = counts[first..].iter().filter(|count| **count == 1).count();
+    // A wrong separator makes several rows of a cell with line breaks, so only the numbers of lines can be compared.
+    let lines = |row: &csv::ByteRecord| 1 + row.as_slice().iter().filter(|byte| **byte == b'\n').count();
+    let rows: Vec<_> = reader.into_byte_records().map_while(Result::ok).map(|it| (it.len(), lines(&it))).collect();
+    let first = rows.iter().position(|(cells, _)| *cells > 1)?;
+    let (width, _) = rows[first];
+    let fitting = rows.iter().filter(|(cells, _)| (2..=width).contains(cells)).map(|(_, lines)| lines).sum();
+    let whole = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
     Some(Split { separator, width, order: (fitting, Reverse(whole), Reverse(first)) })
 }
 

@@ -50,6 +50,17 @@ fn a_table_is_the_same_however_its_cells_are_separated() {
 }
 
 #[test]
+fn line_breaks_in_cells_do_not_change_the_separator() {
+    for address in ["Meier, Anna\nBerlin", "a, b\nc, d\ne, f\ng, h\ni", "a|b\nc|d\ne|f", "a,\n\nb,"] {
+        for (separator, count) in [(";", 1), (";", 3), ("\t", 50), (";", 5_000)] {
+            let text = format!("id;address;price\n{}", format!("1;\"{address}\";1,50\n").repeat(count));
+            let row = format!(r#"{{"id":1,"address":{address:?},"price":1.50}}"#);
+            assert_eq!(values(&text.replace(';', separator)), vec![row; count]);
+        }
+    }
+}
+
+#[test]
 fn rows_not_sent_and_columns_left_as_text_are_reported() {
     let text = "Sales of 2024;;\n\nshop;sum;note\nA;1.234;x\nB;5.678;y\n";
     let (records, notices) = read(text, &CsvOptions { key: Some("shop".to_owned()), ..CsvOptions::default() }).unwrap();
