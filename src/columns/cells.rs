@@ -1,6 +1,6 @@
 //! The columns of JSON values while they grow. Each reads its next cell from the text, without anything in between.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, ListArray, NullArray, StructArray, make_array};
@@ -33,7 +33,7 @@ pub(crate) struct Notes {
     /// Why the value has no row, although it is JSON.
     pub(crate) refusal: Option<String>,
     /// The warnings about all values so far.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: BTreeSet<String>,
 }
 
 impl Notes {
@@ -223,7 +223,7 @@ impl Column {
         if self.checks_unit
             && let Some(warning) = number::integer(value).and_then(|it| mistaken_unit(it, &self.kind, &self.path))
         {
-            notes.warnings.push(warning);
+            notes.warnings.insert(warning);
             self.checks_unit = false;
         }
         self.rows += 1;
@@ -256,9 +256,7 @@ impl Column {
     fn misfit(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
         let is_unreadable = is_unreadable(value);
         let problem = match &self.kind {
-            _ if is_unreadable && value.starts_with(b"\"") => {
-                "UTF-8: errors='null' leaves out only this field".to_owned()
-            }
+            _ if str::from_utf8(value).is_err() => "UTF-8: errors='null' leaves out only this field".to_owned(),
             _ if is_unreadable => "a valid number in JSON".to_owned(),
             DataType::Struct(_) | DataType::Map(..) => "an object".to_owned(),
             DataType::FixedSizeList(_, size) => format!("a list of {size} items"),
@@ -328,9 +326,9 @@ impl Column {
     }
 }
 
-/// Returns whether a value is a string that is not UTF-8, or a malformed number.
+/// Returns whether a value has a string that is not UTF-8, or is a malformed number.
 pub(crate) fn is_unreadable(value: &[u8]) -> bool {
-    Type::of(value).is_none_or(|kind| kind == Type::Text && str::from_utf8(value).is_err())
+    Type::of(value).is_none() || str::from_utf8(value).is_err()
 }
 
 impl Object {
@@ -393,8 +391,15 @@ impl Object {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
         if column.is_none() && (self.notes_others || !name.is_ascii() || name.contains(&0)) {
-            let name = raw::lossy(name);
+            let (is_utf8, name) = (str::from_utf8(&name).is_ok(), raw::lossy(name));
             column = self.find(column_name(&name).as_bytes(), guess);
+            if column.is_some() && !is_utf8 {
+                notes.warnings.insert(format!(
+                    "the name of field {}{name} is not UTF-8, and of names that look the same only the last is read: read the \
+                     value as bytes, and decode it",
+                    self.prefix
+                ));
+            }
             notes.left_out.extend((column.is_none() && self.notes_others).then(|| format!("{}{name}", self.prefix)));
         }
         if position == self.expected.len() && position < MAX_EXPECTED {

@@ -172,7 +172,7 @@ impl JsonBuilder {
     /// A dictionary has more values than its keys can number.
     pub fn finish(self) -> Result<DecodedJson, ArrowError> {
         let JsonBuilder { object, notes, bad, left_out, .. } = self;
-        Ok(DecodedJson { columns: object.finish()?, bad, left_out, warnings: notes.warnings })
+        Ok(DecodedJson { columns: object.finish()?, bad, left_out, warnings: Vec::from_iter(notes.warnings) })
     }
 }
 

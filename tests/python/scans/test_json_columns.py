@@ -156,6 +156,19 @@ def test_a_field_in_another_encoding_is_named_or_null_alone(sent: Callable[..., 
     assert rows[1]["error"]["bytes"] == '{"id":2,"city":"K\u00f6ln"}'.encode("latin-1")
 
 
+@pytest.mark.parametrize("part", ['{"n":"M\u00fcller"}', '["\u00fc"]', '{"\u00fc":1}'])
+def test_another_encoding_within_a_field_of_text_is_named(sent: Callable[..., sl.Topic], part: str) -> None:
+    topic = sent('{"a":"guest"}', f'{{"a":{part}}}'.encode("latin-1"))
+    with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 1 of .* which is not UTF-8"):
+        column(topic)
+
+
+def test_a_name_in_another_encoding_warns(sent: Callable[..., sl.Topic]) -> None:
+    topic = sent('{"a":{"\u00e4":1,"\u00f6":2}}'.encode("latin-1"))
+    with pytest.warns(UserWarning, match="the name of field a.\ufffd is not UTF-8"):
+        assert column(topic) == [{"\ufffd": 2}]
+
+
 @pytest.mark.parametrize(
     ("data", "expected"),
     [(b"\x06Ann\x54", "it is Avro .* with schema id 7"), (b"\0\x0a\x03Ann\x10\x2a", "it is Protobuf")],
