@@ -57,6 +57,11 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
                 // An integer among decimals is one of them, but one among times has no unit.
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_decimal() => kind,
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_temporal() => DataType::Utf8,
+                // A time without a zone is UTC.
+                (DataType::Timestamp(one, zone), DataType::Timestamp(other, of_other)) => {
+                    DataType::Timestamp(one.max(other), zone.or(of_other))
+                }
+                (DataType::Duration(one), DataType::Duration(other)) => DataType::Duration(one.max(other)),
                 (all, kind) => joined(&all, &kind),
             })
         }
@@ -82,6 +87,8 @@ pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) ->
 }
 
 /// Returns the merged type by which a column is written. For UUIDs that is text, so that a field of text gets their digits.
+/// So it is for objects with gaps of another type, such as dates with NaN, for which earlier releases made fields of text.
 pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType {
-    if is_uuid(column) { &DataType::Utf8 } else { all }
+    let has_gaps = column.metadata().get(CELLS).is_some_and(|cells| cells == "gaps");
+    if is_uuid(column) || has_gaps { &DataType::Utf8 } else { all }
 }

@@ -22,7 +22,17 @@ from strandline._optional import needs
 from strandline._scans import reading
 from strandline._sending.duck import wrong_exports
 from strandline._sending.names import check_names, warn_of_range_index
-from strandline._sending.objects import NUMBERS, Absent, Typed, groups_of, has_one_type, single
+from strandline._sending.objects import (
+    NUMBERS,
+    Absent,
+    Typed,
+    any_time,
+    groups_of,
+    has_foreign_nulls,
+    has_one_type,
+    in_one_unit,
+    single,
+)
 from strandline._strandline import _json_texts
 from strandline.scan import Scan
 
@@ -81,19 +91,35 @@ class _Columns:
             # In a struct, dicts with different names would be written with each other's names.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
         if is_typed:
-            # The bytes of a key depend on its route to the writer, and a query needs one type for a column.
-            is_flat = not any(isinstance(cell, Mapping | list | tuple | set) for cell in cells)
-            if (of_pandas or is_flat or not self.is_json) and has_one_type(cells, not self.is_json):
+            if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     return single(cells, True)
         elif self.value_format != "json":
-            self.notes[name] = "objects"
+            self.notes[name] = "gaps" if not self.is_json and has_foreign_nulls(cells) else "objects"
             try:
-                is_mixed = not self.is_json and not has_one_type(cells, True) and not self._are_numbers(cells)
+                is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_time) or self._are_numbers(cells))
                 return Typed(self.is_json, of_pandas).column(cells, is_mixed)
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
         return pa.array(self.texts(cells, name), pa.large_string())
+
+    def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
+        """Return whether the cells of a key or of a query's column get one type of Arrow.
+
+        The bytes of a key depend on the answer, and so does its partition: for keys it must never change.
+        """
+        if self.is_json and not of_pandas and any(isinstance(it, Mapping | list | tuple | set) for it in cells):
+            return False
+        if not is_key:
+            return has_one_type(cells, not self.is_json)
+
+        def wider(group: object) -> object:
+            if isinstance(group, tuple) and not self.is_json:
+                return group[:2]
+            return float if group in NUMBERS - {int} else group
+
+        merges = not self.is_json or any(isinstance(it, float) and not math.isfinite(it) for it in cells)
+        return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
 
     def _are_numbers(self, cells: list[Any]) -> bool:
         """Return whether one type of numbers holds all cells. Protobuf has no decimals."""
@@ -198,7 +224,7 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
     """Convert cells that are keys, values, timestamps or partitions by themselves."""
     import pyarrow as pa
 
-    cells = [cell.astype("datetime64[ms]") if getattr(cell, "dtype", None) == "M8[D]" else cell for cell in cells]
+    cells = in_one_unit(cells)
     groups = groups_of(cells)
     # pyarrow makes dates of times that come after a date, and floats of integers, which as keys have other bytes.
     has_fractions = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)

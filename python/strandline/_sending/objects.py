@@ -12,7 +12,7 @@ import enum
 import json
 import numbers
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -151,8 +151,7 @@ def _group(cell: Any) -> object:
         return dt.time if cell.tzinfo is None else object
     if _is_list(cell) or (name in ("ndarray", "MaskedArray") and cell.shape):
         return list
-    groups = (group for base, group in _GROUPS if isinstance(cell, base))
-    return object if isinstance(cell, enum.Enum) else next(groups, object)
+    return next((group for base, group in _GROUPS if isinstance(cell, base)), object)
 
 
 def groups_of(cells: Sequence[Any]) -> set[object]:
@@ -164,26 +163,63 @@ def groups_of(cells: Sequence[Any]) -> set[object]:
     return groups
 
 
-def has_one_type(cells: Sequence[Any], merges_numbers: bool, merges_names: bool = True) -> bool:
+def has_foreign_nulls(cells: Sequence[Any]) -> bool:
+    """Return whether a missing value has another type than the other cells: `pd.NA`, or NaN among dates."""
+    kinds = set(map(type, cells)) - {_NONE, Absent}
+    names, floats = {kind.__name__ for kind in kinds}, any(issubclass(kind, float) for kind in kinds)
+    return len(kinds) > 1 and (
+        "NAType" in names
+        or ("NaTType" in names and not all(issubclass(kind, dt.datetime) for kind in kinds))
+        or (floats and not groups_of(cells) <= NUMBERS)
+    )
+
+
+def any_time(group: object) -> object:
+    """Return one group for all times and one for all durations, whatever their zones and units."""
+    return group[:1] if isinstance(group, tuple) else group
+
+
+def has_one_type(
+    cells: Sequence[Any],
+    merges_numbers: bool,
+    merges_names: bool = True,
+    wider: Callable[[object], object] = lambda it: it,
+) -> bool:
     """Return whether one type of Arrow holds all cells, with inner integers as floats.
 
-    With `merges_names`, dicts may have different names: their struct has all of them.
+    With `merges_names`, dicts may have different names: their struct has all of them. `wider` maps the groups that
+    count as one to the same value.
     """
-    groups = groups_of(cells)
+    groups = set(map(wider, groups_of(cells)))
     if groups == {dict}:
         fields: dict[object, list[object]] = {}
         for name, part in (item for cell in cells if isinstance(cell, Mapping) for item in cell.items()):
             fields.setdefault(name, []).append(part)
         if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
             return False
-        return all(isinstance(name, str) and has_one_type(parts, True, merges_names) for name, parts in fields.items())
+        return all(
+            isinstance(name, str) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items()
+        )
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # The items of an array of numbers have one type, so the first one stands for all.
         items = (it[:1] if getattr(it, "dtype", "O") != "O" else it for it in lists)
         is_flat = all(getattr(it, "ndim", 1) == 1 for it in lists)
-        return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names)
+        return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
+
+
+def in_one_unit(cells: list[Any]) -> list[Any]:
+    """Give the times of numpy one unit that pyarrow has. A time that would overflow keeps its own."""
+    units = {cell.dtype for cell in cells if type(cell).__name__ == "datetime64"}
+    if not units:
+        return cells
+    unit = sys.modules["numpy"].result_type("M8[ms]", *units)
+
+    def converted(cell: Any) -> Any:
+        return cell.astype(unit) if cell != cell or cell.astype(unit).astype(cell.dtype) == cell else cell
+
+    return [converted(cell) if type(cell).__name__ == "datetime64" else cell for cell in cells]
 
 
 def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:

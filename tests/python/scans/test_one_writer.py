@@ -132,6 +132,15 @@ def test_a_key_that_other_rows_change_warns(topic: sl.Topic, producer: sl.Produc
     assert values(topic, "key")[0] != values(topic, "key")[2]
 
 
+def test_times_of_numpy_in_any_units_are_keys_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
+    rows = [{"k": np.datetime64(it), "n": 0} for it in ("2025-01-01", "2025-01-01T01:02")]
+    producer.send_table(topic, [*rows, {"k": np.datetime64("NaT", "h")}], key="k", key_format="text", partition=0)
+    assert topic.to_polars()["key"].to_list() == [b"2025-01-01T00:00:00", b"2025-01-01T01:02:00", None]
+    far = [{"k": np.datetime64(1, "ns"), "n": 0}, {"k": np.datetime64("9999-12-31")}]
+    with pytest.raises(ValueError, match="convert them to text"):
+        producer.send_table(topic, far, key="k", key_format="text")
+
+
 def test_a_hash_of_64_bits_is_a_key_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send_table(topic, [{"k": key, "v": 1} for key in (1, 2**64 - 1, None)], key="k", key_format="text")
     assert values(topic, "key") == [b"1", b"%d" % (2**64 - 1), None]

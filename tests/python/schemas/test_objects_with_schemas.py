@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import enum
 import io
 import itertools
 import json
@@ -144,6 +145,47 @@ def test_decimals_keep_their_type_if_the_subject_takes_it(topic: Subject, first:
     row = {"x": [number] if isinstance(first, list) else number}
     values = sent(topic, "avro", [{"x": first}], [row])
     assert values[1] == avro(json.loads(topic.latest()["schema"]), row)
+
+
+NOON = dt.datetime(2025, 1, 1, 12, 0, 0, 500_000)
+UTC_NOON = NOON.replace(tzinfo=dt.timezone.utc)
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_enums_of_integers_and_times_with_some_zones_keep_their_type(topic: Subject, form: str) -> None:
+    plain = {"n": 1, "at": UTC_NOON, "all": [UTC_NOON]}
+    sent(topic, form, [{"n": enum.IntEnum("State", "NEW").NEW, "at": NOON, "all": [NOON]}, plain], [plain])
+    assert topic.rows() == [plain] * 3
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.parametrize("gap", [pd.NA, pd.NaT, math.nan], ids=str)
+def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject, form: str, gap: object) -> None:
+    sent(topic, form, [{"old": "true"}], [{"old": True, "new": True}, {"old": gap, "new": gap}])
+    assert topic.rows()[1:] == [{"old": "true", "new": True}, {"old": None, "new": None}]
+
+
+@pytest.mark.parametrize(
+    ("cells", "of_pandas", "form", "expected"),
+    [
+        ([np.float32(9.99), 0.5], False, "json", "9.989999771118164"),
+        ([np.float32(9.99), 0.5], True, "avro", "9.989999771118164"),
+        ([3, 0.5], True, "avro", "3"),
+        ([3, 0.5], False, "avro", "3.0"),
+        ([3, math.inf], False, "json", "3.0"),
+        ([1e-7, pd.NA], False, "json", "1e-07"),
+        ([NOON, math.nan], False, "json", '"2025-01-01T12:00:00.500000"'),
+        ([NOON, pd.NaT], False, "json", '"2025-01-01T12:00:00.500"'),
+        ([NOON, pd.Timestamp(1)], False, "avro", '"2025-01-01T12:00:00.500"'),
+    ],
+)
+def test_a_key_beside_another_kind_has_the_bytes_of_the_last_release(
+    topic: Subject, cells: list[object], of_pandas: bool, form: str, expected: str
+) -> None:
+    rows = [{"k": cell, "n": 0} for cell in cells]
+    data = pd.DataFrame(rows, dtype=object) if of_pandas else rows
+    topic.producer.send_table(topic.topic, data, key=["k"], value_format=form, partition=0)
+    assert topic.cluster.topic(topic.topic).to_polars()["key"][0].decode() == f'{{"k":{expected}}}'
 
 
 def test_decimals_among_other_numbers_fit_their_field(topic: Subject) -> None:
