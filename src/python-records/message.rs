@@ -356,7 +356,7 @@ impl Message {
     /// Raises
     /// ------
     /// ValueError
-    ///     If the value has no schema, or does not fit it.
+    ///     If the value has no schema, or cannot be decoded by it. A JSON Schema is not validated.
     /// SchemaRegistryError
     ///     If the registry does not know its schema.
     /// InvalidRequestError
