@@ -8,7 +8,8 @@ APPLE := aarch64-apple-darwin
 MSVC := x86_64-pc-windows-msvc
 MINGW := x86_64-pc-windows-gnu
 
-MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
+PACKED = --profile $(PROFILE) --compression-level 9
+MANYLINUX = $(PACKED) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
 # `pip` builds in less time, for wheels that are not published.
 PROFILE ?= release
 # dist/ may have files of earlier versions.
@@ -25,7 +26,7 @@ wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that 
 wheel-windows: $(BUILDER) notices ## build the wheel for Windows with MinGW in dist/, and try it under Wine
 	@command -v wine >/dev/null && command -v x86_64-w64-mingw32-gcc >/dev/null \
 	  || { echo "the wheel for Windows needs Wine and MinGW: on Debian, make setup WINE=1 installs them" >&2; exit 1; }
-	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) --profile $(PROFILE) --target $(MINGW) --out dist
+	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) $(PACKED) --target $(MINGW) --out dist
 	PYTHON=$(BIN)/python tests/wheels/try_windows.sh $(call newest,strandline-*-win_amd64.whl)
 
 # The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
@@ -34,7 +35,7 @@ PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux
 TRY := $(PYTHON) tests/wheels/try_installed.py
 
 wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
-	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
+	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked $(PACKED) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
 	$(TRY) $(call newest,*.whl)
 
 sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
