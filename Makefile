@@ -16,6 +16,8 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 LOCKED := $(if $(CI),--locked)
 # The virtual environment here does not depend on one that the caller's shell has activated.
 unexport VIRTUAL_ENV CONDA_PREFIX
+# pip compiles no module in advance, so Python must keep those that it compiles.
+unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
 BIN := $(VENV)/$(if $(EXE),Scripts,bin)
@@ -32,6 +34,7 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
 RELEASE := 441a07b
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
+RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 
 # Runs the Python tests that match a marker expression: JOBS at once, except those that need the machine alone. The
 # faulthandler ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
@@ -48,9 +51,12 @@ demo: $(VENV)/quick/.complete ## send a year of flights through three brokers, o
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
 	$(VENV)/quick/bin/strandline demo --brokers 3
 
+# Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
 test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and Python
-	$(MAKE) --no-print-directory test-rust STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk'
-	$(MAKE) --no-print-directory test-python
+	cargo test $(LOCKED) $(ALL) --no-run
+	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
+	status=0; $(MAKE) --no-print-directory test-python || status=1; \
+	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
 # The trap lets Ctrl-C end the background job.
@@ -142,7 +148,7 @@ $(BUILDER): pyproject.toml
 # Each of these files stands for the dependency group of its name in pyproject.toml.
 $(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
 $(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BUILDER)
-	$(BIN)/python -m pip install -q --group $* && touch $@
+	$(BIN)/python -m pip install -q --no-compile --group $* && touch $@
 
 $(DUCKDB): $(BUILDER)
 	$(BIN)/python -m pip install -q --upgrade --target $(@D) --group duckdb-iceberg && touch $@

@@ -28,7 +28,7 @@ wheel() {
   $bin/maturin build "$@" --interpreter $bin/python --compression-method stored --out "$wheels"
   local file=("$wheels"/*.whl)
   $bin/python -m pip --python "$venv" install -q --force-reinstall --no-deps "$file"
-  $bin/python -m pip --python "$venv" install -q "$file[demo]"
+  $bin/python -m pip --python "$venv" install -q --no-compile "$file[demo]"
   rm -r "$wheels"
 }
 
