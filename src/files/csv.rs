@@ -211,11 +211,15 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
     // A wrong separator makes several rows of a cell with line breaks, so only the numbers of lines can be compared.
-    let lines = |row: &csv::ByteRecord| 1 + row.as_slice().iter().filter(|byte| **byte == b'\n').count();
+    let lines = |row: &csv::ByteRecord| {
+        row.as_slice().split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count().max(1)
+    };
     let rows: Vec<_> = reader.into_byte_records().map_while(Result::ok).map(|it| (it.len(), lines(&it))).collect();
     let first = rows.iter().position(|(cells, _)| *cells > 1)?;
     let (width, _) = rows[first];
-    let fitting = rows.iter().filter(|(cells, _)| (2..=width).contains(cells)).map(|(_, lines)| lines).sum();
+    // The first row counts once: after a wrong separator, a closing quotation mark opens a cell that takes all later lines.
+    let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
+    let fitting = 1 + later.map(|(_, lines)| lines).sum::<usize>();
     let whole = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
     Some(Split { separator, width, order: (fitting, Reverse(whole), Reverse(first)) })
 }

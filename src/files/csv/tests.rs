@@ -61,6 +61,18 @@ fn line_breaks_in_cells_do_not_change_the_separator() {
 }
 
 #[test]
+fn a_cell_may_end_with_another_separator() {
+    for (own, other) in [(',', ';'), (';', ','), ('\t', '|')] {
+        for (line, end) in [(0, ""), (0, "\n"), (1, "\n\n\n"), (2, "\r\n\r\n\r\n\r\n")] {
+            let mut lines = ["a", "b", "c"].map(|it| format!("{it}{own}x"));
+            lines[line] = format!("d{own}\"x{other}\"");
+            let text = lines.join("\n") + end;
+            assert_eq!(find_separator(text.as_bytes()), Ok(own as u8), "{text:?}");
+        }
+    }
+}
+
+#[test]
 fn rows_not_sent_and_columns_left_as_text_are_reported() {
     let text = "Sales of 2024;;\n\nshop;sum;note\nA;1.234;x\nB;5.678;y\n";
     let (records, notices) = read(text, &CsvOptions { key: Some("shop".to_owned()), ..CsvOptions::default() }).unwrap();
