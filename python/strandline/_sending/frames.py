@@ -29,6 +29,7 @@ from strandline._sending.objects import (
     any_time,
     groups_of,
     has_foreign_nulls,
+    has_inner_nanos,
     has_one_type,
     in_one_unit,
     single,
@@ -265,6 +266,10 @@ def _warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) ->
         return
     own, together = (_json_texts(them, "value", False) for them in (cells, column.to_pylist()))
     for cell, given, sent in zip(cells, own, together, strict=True):
+        if given != sent and has_inner_nanos(cell):
+            found = f"key: {given} in field {name!r} is sent without its nanoseconds"
+            warnings.warn(f"{found}: round the time, or convert it to text", stacklevel=5)
+            return
         if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
             found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
             advice = "so its partition depends on them: give all keys the same digits and fields"

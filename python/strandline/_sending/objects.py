@@ -128,6 +128,12 @@ def _has_nanos(cell: object) -> bool:
     return getattr(cell, "nanosecond", 0) > 0 or getattr(cell, "nanoseconds", 0) > 0
 
 
+def has_inner_nanos(cell: Any) -> bool:
+    """Return whether a cell has a time with nanoseconds, at any depth."""
+    parts = cell.values() if isinstance(cell, Mapping) else cell if _group(cell) is list else ()
+    return _has_nanos(cell) or any(map(has_inner_nanos, parts))
+
+
 def _group(cell: Any) -> object:
     """Return what the cells have in common that pyarrow converts together without a change; `object` for none."""
     kind = type(cell)

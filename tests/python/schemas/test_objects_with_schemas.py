@@ -188,6 +188,12 @@ def test_a_key_beside_another_kind_has_the_bytes_of_the_last_release(
     assert topic.cluster.topic(topic.topic).to_polars()["key"][0].decode() == f'{{"k":{expected}}}'
 
 
+@pytest.mark.parametrize("key", [{"at": pd.Timestamp(1)}, [NOON, pd.Timestamp(1)], {"all": [pd.Timedelta(1)]}], ids=str)
+def test_a_nested_key_that_loses_nanoseconds_warns(topic: Subject, key: object) -> None:
+    with pytest.warns(UserWarning, match="without its nanoseconds"):
+        topic.producer.send_table(topic.topic, [{"k": key, "n": 0}], key=["k"], value_format="avro")
+
+
 def test_decimals_among_other_numbers_fit_their_field(topic: Subject) -> None:
     sent(topic, "avro", [{"x": 0.5}], *([{"x": other}, {"x": Decimal("2.5")}] for other in (1, 1.5)))
     assert [row["x"] for row in topic.rows()] == [0.5, 1, 2.5, 1.5, 2.5]
