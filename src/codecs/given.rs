@@ -18,10 +18,18 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The child of a union for the dicts that lack the field.
 pub(crate) const ABSENT: &str = "absent";
+/// The child of a union for Python's NaN, which is null in a field that has no floats.
+pub(crate) const NAN: &str = "nan";
 
 /// Returns whether a column was made of Python's objects. Its texts are `LargeUtf8`, so `Utf8` in its merged type is a conflict.
 pub(crate) fn has_objects(column: &Field) -> bool {
-    column.metadata().get(CELLS).is_some_and(|cells| cells == "objects")
+    column.metadata().get(CELLS).is_some_and(|cells| cells == "objects") || may_be_text(column)
+}
+
+/// Returns whether a column has objects for which earlier releases made a field of text. Such a field takes their JSON, and
+/// a new field is one of text if the format lacks their type.
+pub(crate) fn may_be_text(column: &Field) -> bool {
+    column.metadata().get(CELLS).is_some_and(|cells| cells == "objects or text")
 }
 
 /// Returns whether the nulls of a column were NaN, as in pandas, so that a field that cannot be null gets NaN.
@@ -87,8 +95,6 @@ pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) ->
 }
 
 /// Returns the merged type by which a column is written. For UUIDs that is text, so that a field of text gets their digits.
-/// So it is for objects with gaps of another type, such as dates with NaN, for which earlier releases made fields of text.
 pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType {
-    let has_gaps = column.metadata().get(CELLS).is_some_and(|cells| cells == "gaps");
-    if is_uuid(column) || has_gaps { &DataType::Utf8 } else { all }
+    if is_uuid(column) { &DataType::Utf8 } else { all }
 }

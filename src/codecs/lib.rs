@@ -41,7 +41,7 @@ pub use self::avro::recipe::AvroRecipe;
 pub use self::builder::{Finished, SchemaBuilder};
 pub use self::decoded::KEY;
 pub use self::json_text::json_text;
-pub use self::protobuf::write::{Newest, ProtobufRecipe};
+pub use self::protobuf::recipe::{Newest, ProtobufRecipe};
 pub use self::write_cells::recast;
 
 /// An error that concerns more than one value.

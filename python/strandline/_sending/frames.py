@@ -14,7 +14,6 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +28,7 @@ from strandline._sending.objects import (
     any_time,
     groups_of,
     has_foreign_nulls,
+    has_foreign_parts,
     has_inner_nanos,
     has_one_type,
     in_one_unit,
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 
 # The key in the metadata of a column that says what its cells were; `src/codecs/given.rs` reads it.
 _CELLS = "strandline.cells"
+_MAY_BE_TEXT = "objects or text"
 
 
 @dataclass
@@ -96,12 +97,16 @@ class _Columns:
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     return single(cells, True)
         elif self.value_format != "json":
-            self.notes[name] = "gaps" if not self.is_json and has_foreign_nulls(cells) else "objects"
             try:
-                is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_time) or self._are_numbers(cells))
-                return Typed(self.is_json, of_pandas).column(cells, is_mixed)
+                is_mixed = not (
+                    self.is_json or has_one_type(cells, True, wider=any_time) or groups_of(cells) <= NUMBERS
+                )
+                column = Typed(self.is_json, of_pandas).column(cells, is_mixed)
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
+            is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
+            self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
+            return column
         return pa.array(self.texts(cells, name), pa.large_string())
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
@@ -121,11 +126,6 @@ class _Columns:
 
         merges = not self.is_json or any(isinstance(it, float) and not math.isfinite(it) for it in cells)
         return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
-
-    def _are_numbers(self, cells: list[Any]) -> bool:
-        """Return whether one type of numbers holds all cells. Protobuf has no decimals."""
-        groups = groups_of(cells)
-        return groups <= NUMBERS or (groups == {int, Decimal} and self.value_format == "avro")
 
     def texts(self, cells: list[Any], name: str) -> list[str | None]:
         """Return objects as JSON. Avro and Protobuf get strings without their quotes."""
@@ -468,6 +468,7 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
             f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"
         )
     if special and columns.value_format != "json" and not columns.is_for_query:
+        columns.notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
         made = [
             columns.of_objects(it.to_list(), it.name, False) if it.name in special else it.to_arrow() for it in frame

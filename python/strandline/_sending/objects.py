@@ -10,7 +10,9 @@ import dataclasses
 import datetime as dt
 import enum
 import json
+import math
 import numbers
+import operator
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
@@ -180,6 +182,25 @@ def has_foreign_nulls(cells: Sequence[Any]) -> bool:
     )
 
 
+def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
+    """Return whether cells are or contain objects that pyarrow does not convert, such as a UUID within a dict."""
+    kinds = set(map(type, cells))
+    if any(issubclass(kind, Mapping | frozenset) and not issubclass(kind, dict) for kind in kinds):
+        return True
+    if is_inner and any(issubclass(kind, UUID) for kind in kinds):
+        return True
+    if is_inner and any(type(cell) is int and not -(2**63) <= cell < 2**63 for cell in cells):
+        return True
+    nested = {kind for kind in kinds if issubclass(kind, dict | list | tuple | set)}
+    parts = (cell.values() if isinstance(cell, dict) else cell for cell in cells if type(cell) in nested)
+    return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], True)
+
+
+def _is_name(key: object) -> bool:
+    """Return whether the key of a dict can be the name of a field."""
+    return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
+
+
 def any_time(group: object) -> object:
     """Return one group for all times and one for all durations, whatever their zones and units."""
     return group[:1] if isinstance(group, tuple) else group
@@ -203,9 +224,7 @@ def has_one_type(
             fields.setdefault(name, []).append(part)
         if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
             return False
-        return all(
-            isinstance(name, str) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items()
-        )
+        return all(_is_name(name) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items())
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # The items of an array of numbers have one type, so the first one stands for all.
@@ -259,7 +278,10 @@ class Typed:
         import pyarrow as pa
 
         groups = groups_of(cells)
-        if len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE:
+        # Only the field says whether NaN is a number or a missing value, so it gets a child of its own.
+        keeps_nan = float in groups and not (self.is_json or self.nan_is_null)
+        is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
+        if is_simple and not (keeps_nan and any(map(operator.ne, cells, cells))):
             try:
                 return self._single(cells, nan_is_null=self.nan_is_null or float not in groups)
             except OverflowError:
@@ -267,21 +289,24 @@ class Typed:
         rows: dict[object, list[int]] = {}
         for row, cell in enumerate(cells):
             kind = _group(cell)
-            if kind is dict and all(isinstance(name, str) for name in cell):
+            if kind is dict and all(isinstance(it, str) or (not self.is_json and _is_name(it)) for it in cell):
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
             elif kind is float and cell != cell and (self.nan_is_null or float not in groups):
                 kind = _NONE
+            elif kind is float and cell != cell and keeps_nan:
+                kind = "nan"
             rows.setdefault(kind, []).append(row)
-        special = {name: rows.pop(kind) for name, kind in (("null", _NONE), ("absent", Absent)) if kind in rows}
+        named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
+        special = {name: rows.pop(kind) for name, kind in named if kind in rows}
         may_be_text |= bool(rows.keys() & {object, "uint64"})
-        if len(rows) == 1 and "absent" not in special and not may_be_text:
+        if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
             return self._of_kind(next(iter(rows)), [None if row in nulls else it for row, it in enumerate(cells)])
-        if not rows and "absent" not in special:
+        if not rows and special.keys() <= {"null"}:
             return pa.nulls(len(cells))
-        children = [(name, own, pa.nulls(len(own))) for name, own in special.items()]
+        children = [(it, own, pa.repeat(math.nan if it == "nan" else None, len(own))) for it, own in special.items()]
         if len(rows) > _CHILDREN:
             places, step = list(rows.values()), -(-len(rows) // _CHILDREN)
             for at in range(0, len(places), step):
@@ -304,8 +329,10 @@ class Typed:
         if kind == "uint64":
             return pa.array(cells, pa.uint64())
         mask = pa.array([cell is None for cell in cells])
+        # JSON has null for NaN, which must not give its type to a part of an object.
+        inner = Typed(self.is_json, self.nan_is_null or self.is_json)
         if isinstance(kind, tuple) and kind[0] is dict:
-            parts = [self.column([None if cell is None else cell[name] for cell in cells]) for name in kind[1:]]
+            parts = [inner.column([None if cell is None else cell[name] for cell in cells]) for name in kind[1:]]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
@@ -316,14 +343,14 @@ class Typed:
             ends.append(ends[-1] + (0 if cell is None else len(cell)))
         if kind is dict:
             keys = self.column([key for cell in present for key in cell])
-            values = self.column([value for cell in present for value in cell.values()])
+            values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
         if all(
             type(it).__name__ == "ndarray" and it.ndim == 1 and it.dtype == present[0].dtype != "O" for it in present
         ):
             items = pa.concat_arrays([self._single(cell, self.nan_is_null) for cell in present])
         else:
-            items = self.column([item for cell in present for item in cell])
+            items = inner.column([item for cell in present for item in cell])
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
 
     def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:

@@ -11,7 +11,7 @@ use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
 use crate::avro::write::{Warning, Write};
 use crate::decoded::VALUE;
-use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_part, written_as};
+use crate::given::{ABSENT, NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
 use crate::logical::Logical;
 use crate::texts::nanos;
 use crate::write_cells::{Entries, NOT_NULL, bytes_as_text, may_be_whole};
@@ -143,7 +143,16 @@ impl<'a> Compiler<'a> {
         let converts_decimals = self.converts_decimals;
         self.converts_decimals |=
             kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
+        let schema = self.schema;
+        let has_floats = branches(schema, id).any(|it| matches!(schema.kind(it), Kind::Float | Kind::Double));
         for (number, kind) in kinds.iter() {
+            if kind.name() == NAN
+                && !has_floats
+                && let Ok(Write::Union(Some(null), _)) = self.compile(id, &DataType::Null, all)
+            {
+                writes.push((number, Ok(Write::Union(None, vec![(null, Write::Null)]))));
+                continue;
+            }
             let write = self.inner(id, kind.data_type(), written_as(kind, all));
             fits |= write.is_ok() && !kind.data_type().is_null();
             writes.push((
@@ -157,12 +166,9 @@ impl<'a> Compiler<'a> {
             ));
         }
         self.converts_decimals = converts_decimals;
-        let has_integers = kinds.iter().any(|(_, kind)| kind.data_type().is_integer());
         match first.filter(|_| !fits) {
-            // Integers beside floats or decimals are of several kinds too.
-            Some(_) if *all == DataType::Float64 || all.is_decimal() && has_integers => {
-                self.kinds(id, kinds, &DataType::Utf8)
-            }
+            // Integers beside floats are of several kinds too.
+            Some(_) if *all == DataType::Float64 => self.kinds(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),
         }
     }
@@ -256,7 +262,10 @@ impl<'a> Compiler<'a> {
             };
             self.field = &field.name;
             let (column, changes) = (&columns[index], self.changes.len());
-            let mut write = self.inner(field.schema, column.data_type(), written_as(column, whole(column).data_type()));
+            let is_text =
+                branches(schema, field.schema).any(|it| matches!(schema.kind(it), Kind::String | Kind::Bytes));
+            let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
+            let mut write = self.inner(field.schema, column.data_type(), written_as(column, &all));
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);

@@ -8,6 +8,7 @@ use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
 use crate::avro::compile::Change;
+use crate::given::may_be_text;
 use strandline_columns::types::{flat, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
@@ -110,7 +111,10 @@ fn made_fields<'a>(
     fields
         .map(|field| {
             let name = field.name();
-            let kind = or_null(avro_type(field.data_type(), name, record, taken)?);
+            let kind = or_null(match avro_type(field.data_type(), name, record, taken) {
+                Err(_) if may_be_text(field) => avro_type(&DataType::Utf8, name, record, taken)?,
+                kind => kind?,
+            });
             Ok(json!({"name": name, "type": kind, "default": null}))
         })
         .collect()

@@ -11,6 +11,7 @@
 //! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
 
 pub(crate) mod bytes;
+mod inferred;
 pub mod marks;
 mod scanned;
 pub(crate) mod values;

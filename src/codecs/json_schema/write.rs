@@ -34,8 +34,9 @@ use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::check_registers;
 use crate::decoded::VALUE;
-use crate::given::{has_objects, has_union, is_empty, merged_field};
+use crate::given::{has_objects, has_union, is_empty, may_be_text, merged_field};
 use crate::json_schema;
+use crate::json_schema::inferred::{mark, widened};
 pub use crate::json_schema::scanned::Top;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, exact_name};
@@ -75,11 +76,17 @@ pub async fn framing(
     let latest = registry.latest_version(&subject).await?;
     let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
     let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
-    let mut is_loose = false;
+    let (mut is_loose, mut changes) = (false, Vec::new());
     let described = columns.iter().map(|column| {
         let own = described(column);
-        // The type of a column without values says nothing, and that of Python's objects is only what they have in common.
-        let is_vague = is_empty(column) || has_objects(column) && column.data_type().is_nested();
+        if let Some(root) = known.map(|known| known.root().value).filter(|_| settings.registers && !is_empty(column))
+            && let Some(wider) = widened(&root["properties"][column.name()], column)
+        {
+            changes.push((root, Some(column.name().clone()), wider));
+            return any(&own);
+        }
+        // The type of a column without values says nothing.
+        let is_vague = is_empty(column) || is_inferred(column);
         let misfits = |known: &JsonSchema| {
             let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
             property.is_some_and(|node| compare(known, node, &value_schema(&own), &mut Vec::new()) != Ok(true))
@@ -89,13 +96,16 @@ pub async fn framing(
         if is_any { any(&own) } else { own }
     });
     let described: Vec<Field> = described.collect();
-    let made = match &described[..] {
+    let mut made = match &described[..] {
         [column] if top.is_alone() => value_schema(column),
         _ if top == Top::Either && !known.is_some_and(declares_value) => {
             object(described.iter().filter(|column| column.name() != VALUE))
         }
         _ => object(described.iter()),
     };
+    for column in columns.iter().filter(|column| is_inferred(column)) {
+        made.get_mut("properties").and_then(|all| all.get_mut(column.name())).into_iter().for_each(mark);
+    }
     let mut made = made.as_object().cloned().unwrap_or_default();
     made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     made.insert("title".to_owned(), title.into());
@@ -118,7 +128,6 @@ pub async fn framing(
         if top == Top::Either && columns.len() == 1 {
             return Ok(done(latest.id, latest.parsed.clone()));
         }
-        let mut changes = Vec::new();
         misfit = "its values have another type".to_owned();
         if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
             // Rows with only nulls fit the type null as it is.
@@ -132,6 +141,11 @@ pub async fn framing(
     }
     check_registers(registry, &subject, &misfit)?;
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
+}
+
+/// Returns whether the type of a column is only what Python's objects have in common.
+fn is_inferred(column: &Field) -> bool {
+    may_be_text(column) || has_objects(column) && column.data_type().is_nested()
 }
 
 /// Returns a column whose values may be anything.
@@ -225,7 +239,7 @@ fn meaning(schema: &Value) -> Option<&'static str> {
 
 /// Checks that a column which is written as strings means the same as the strings of these parts. A plain string takes any,
 /// because schemas of other programs and of earlier releases have no marks.
-fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
+pub(super) fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
     let own = meaning(made);
     let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
     let is_plain = |part: &Node<'_>| meaning(part.value).is_none() && types(part.value).any(|name| name == "string");
@@ -390,7 +404,7 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
 }
 
 /// Returns the schema of a column's values, as [`strandline_columns::encoder`] writes them.
-fn value_schema(column: &Field) -> Value {
+pub(super) fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
     if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {
         schema[EXACT] = name.into();

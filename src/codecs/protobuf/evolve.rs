@@ -10,14 +10,22 @@ use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
+use crate::given::may_be_text;
 use crate::protobuf::types::special;
 use strandline_columns::types::{flat, item_of, pair_of};
 
 /// The names and types of a frame's columns, or of a struct's fields.
 pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 
+/// Returns the names of columns, each with the type that a new field would get.
 pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
-    fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect()
+    let mut added = Added { syntax: Syntax::Proto3, imports: Vec::new() };
+    let columns = fields.iter().map(|field| {
+        let (name, kind) = (field.name().as_str(), field.data_type());
+        let is_text = may_be_text(field) && field_type(&mut Message::default(), name, kind, &mut added).is_err();
+        (name, if is_text { &DataType::Utf8 } else { kind })
+    });
+    columns.collect()
 }
 
 /// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.

@@ -22,7 +22,7 @@ use strandline_registry::protobuf::{Message, ProtoSchema};
 
 use crate::Error;
 use crate::protobuf::evolve::{Columns, message_of};
-use crate::protobuf::write::Newest;
+use crate::protobuf::recipe::Newest;
 
 /// A message of the file.
 struct Candidate<'a> {

@@ -6,9 +6,10 @@ mod evolve;
 mod fields;
 mod message;
 pub(crate) mod plan;
+pub(crate) mod recipe;
 mod text;
 pub(crate) mod types;
-pub(crate) mod write;
+mod write;
 
 use std::collections::HashMap;
 

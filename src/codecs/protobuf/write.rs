@@ -1,74 +1,36 @@
-//! Rows as Protobuf messages, with a message of their topic's schema or one that is made from the columns.
-//!
-//! | column | Protobuf |
-//! |---|---|
-//! | int8 to int32, uint8, uint16; int64; uint32; uint64 | int32; int64; uint32; uint64 |
-//! | float16, float32; float64; boolean | float; double; bool |
-//! | text, also as a dictionary; bytes | string; bytes |
-//! | timestamp (without a zone: UTC); duration | google.protobuf.Timestamp; google.protobuf.Duration |
-//! | list; map; struct | repeated; map; message |
-//!
-//! Fields are `optional`, so that null is not 0. Protobuf has no null lists and maps: they are empty.
-//!
-//! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
-//! fields that it lacks in addition, with numbers that no version has used.
+//! Writes the cells of a frame as Protobuf.
 
-use std::collections::HashSet;
-use std::sync::Arc;
-
+use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, Float64Array};
-use arrow_schema::{DataType, Field, Fields, TimeUnit};
-use futures_util::future::BoxFuture;
-use strandline_registry::client::RegistryClient;
-use strandline_registry::framing::{SchemaKey, put_prefix};
+use arrow_schema::{DataType, TimeUnit};
+use strandline_columns::types::flat;
+use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{put_bytes, put_number, put_varint, zigzag};
-use strandline_registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
-use strandline_registry::{Definition, Parsed, SchemaType};
 
-use crate::Error;
-use crate::avro::recipe::record_name;
-use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_field, merged_part, written_as};
-use crate::protobuf::evolve::{extended, named};
-use crate::protobuf::message::choose;
-use crate::protobuf::types::{Special, scalar_type, special};
+use crate::Written;
+use crate::protobuf::types::scalar_type;
 use crate::texts::nanos;
 use crate::write_cells::{
     At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, bytes_as_text, child_of, double, float, integer, is_null,
-    may_be_whole, widest, within,
+    may_be_whole, within,
 };
-use crate::{WritesRows, Written, check_registers};
-use strandline_columns::types::{flat, item_of};
-
-/// Returns the schemas of a topic's newest records, each with the indexes of its message.
-pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
-
-/// How rows become messages.
-#[derive(Debug)]
-pub struct ProtobufRecipe {
-    columns: Vec<usize>,
-    /// The id in front of each value, with the index of the message.
-    prefix: Vec<u8>,
-    fields: Vec<Put>,
-    kinds: Vec<DataType>,
-}
 
 /// How the cells of a column or of a struct's child are written.
 #[derive(Debug)]
-struct Put {
-    name: String,
-    oneof: Option<usize>,
-    number: u32,
-    index: usize,
+pub(super) struct Put {
+    pub(super) name: String,
+    pub(super) oneof: Option<usize>,
+    pub(super) number: u32,
+    pub(super) index: usize,
     /// The bytes for a null, and the type id of the cells that are left out. Without bytes the field cannot be null, because
     /// its reader would find a default instead.
-    null: (Option<Vec<u8>>, Option<i8>),
-    write: Write,
+    pub(super) null: (Option<Vec<u8>>, Option<i8>),
+    pub(super) write: Write,
 }
 
 /// How a value is written.
 #[derive(Debug)]
-enum Write {
+pub(super) enum Write {
     Scalar(Scalar),
     /// The constants with their numbers.
     Enum(Vec<(String, i32)>),
@@ -89,11 +51,13 @@ enum Write {
     Text(DataType, Box<Write>),
     /// Only nulls fit.
     Nothing,
+    /// The cell counts as null.
+    Null,
 }
 
 impl Write {
     /// Returns the first warning about the values of a field, at any depth.
-    fn warning(&self, field: &str) -> Option<String> {
+    pub(super) fn warning(&self, field: &str) -> Option<String> {
         match self {
             Write::Text(own, _) => bytes_as_text(own, field),
             Write::Group(puts) | Write::Message(puts) => puts.iter().find_map(|put| put.write.warning(&put.name)),
@@ -105,218 +69,8 @@ impl Write {
     }
 }
 
-impl ProtobufRecipe {
-    /// Finds or registers the schema for these columns, each with its index in the table.
-    ///
-    /// # Errors
-    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
-    pub async fn register<E: From<Error>>(
-        registry: &RegistryClient,
-        (topic, newest): (&str, Newest<'_, E>),
-        columns: &[(usize, &Field)],
-    ) -> Result<ProtobufRecipe, E> {
-        let subject = registry.settings().subjects.subject(topic, &record_name(topic));
-        let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
-        let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        let named = named(&all);
-        let compile_at = |schema: &ProtoSchema, path: &[usize]| {
-            let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
-            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()))
-        };
-        let recipe = |id, path: &[usize], fields| {
-            let mut prefix = Vec::new();
-            put_prefix(&mut prefix, id, Some(path));
-            let kinds = columns.iter().map(|(_, field)| widest(field.data_type())).collect();
-            ProtobufRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), prefix, fields, kinds }
-        };
-        let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
-        let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
-            Some((latest, Parsed::Protobuf(schema))) => {
-                let fits = |path: &[usize]| compile_at(schema, path).is_ok();
-                let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
-                match compile_at(schema, &path) {
-                    Ok(fields) => return Ok(recipe(latest.id, &path, fields)),
-                    Err(misfit) => check_registers(registry, &subject, &misfit)?,
-                }
-                let history = registry.history(&subject).await.map_err(Error::from)?;
-                let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
-                (path, next.map_err(Error::Invalid)?)
-            }
-            _ => {
-                check_registers(registry, &subject, "it does not exist")?;
-                let empty =
-                    ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text = empty.and_then(|empty| extended(&empty, &[0], &named, &[])).map_err(Error::Invalid)?;
-                let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
-                (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
-            }
-        };
-        let Parsed::Protobuf(schema) = &parsed else {
-            return Err(Error::Invalid("its schema is no Protobuf".into()).into());
-        };
-        let fields = compile_at(schema, &path).map_err(Error::Invalid)?;
-        Ok(recipe(registry.register(&subject, &definition).await.map_err(Error::from)?, &path, fields))
-    }
-}
-
-impl WritesRows for ProtobufRecipe {
-    fn columns(&self) -> &[usize] {
-        &self.columns
-    }
-
-    fn kinds(&self) -> &[DataType] {
-        &self.kinds
-    }
-
-    fn warning(&self) -> Option<String> {
-        self.fields.iter().find_map(|put| put.write.warning(&put.name))
-    }
-
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
-        out.clear();
-        out.extend_from_slice(&self.prefix);
-        let written = message(&self.fields, columns, row, out);
-        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Protobuf: {reason}"))
-    }
-}
-
-/// Compiles the writing of columns as a message. `all` is the [`merged`] type of all values at its place.
-fn compile_message(
-    schema: &ProtoSchema,
-    scope: &str,
-    message: &Message,
-    columns: &Fields,
-    all: &DataType,
-) -> Result<Vec<Put>, String> {
-    let is_required = |field: &protobuf::Field| {
-        field.label == Some(Label::Required)
-            || schema.feature(scope, field, "field_presence") == Some("LEGACY_REQUIRED")
-    };
-    let mut required = message.fields.iter().filter(|field| is_required(field));
-    if let Some(missing) = required.find(|field| columns.find(&field.name).is_none()) {
-        return Err(format!("field {:?} is required and has no column", missing.name));
-    }
-    let mut puts = Vec::with_capacity(columns.len());
-    for (index, column) in columns.iter().enumerate() {
-        let (name, kind) = (column.name(), flat(column.data_type()));
-        let field = schema.fields(scope, message).find(|field| field.name == *name);
-        let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
-        let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Enum(_))));
-        let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
-        let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
-        let (place, all) = (Place { schema, scope, field }, merged_part(all, Some(name), &kind));
-        let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
-            Ok(Some(write)) => write,
-            _ if is_empty(column) && !is_plain => Write::Nothing,
-            Ok(None) => return Err(format!("column {name:?} is {all}, and its field is {}", field.kind)),
-            Err(reason) => return Err(reason),
-        };
-        let (number, mut null) = (field.number.unsigned_abs(), (!is_plain).then(Vec::new));
-        if is_plain && has_nan_as_null(column) {
-            let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
-            null = put(number, &write, (&nan, 0), &mut bytes).ok().map(|()| bytes);
-        }
-        let absent = match &kind {
-            DataType::Union(kinds, _) if !is_required(field) => kinds.iter().find(|(_, it)| it.name() == ABSENT),
-            _ => None,
-        };
-        let null = (null, absent.map(|(id, _)| id));
-        puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, write });
-    }
-    Ok(puts)
-}
-
-/// A field, with the schema and the name of its message.
-struct Place<'a> {
-    schema: &'a ProtoSchema,
-    scope: &'a str,
-    field: &'a protobuf::Field,
-}
-
-impl Place<'_> {
-    /// Returns how the values of a column are written as a type, or as a list of it; `None` if they do not fit. Among values of
-    /// several kinds, one that does not fit becomes text if the field takes that. Otherwise its row fails.
-    fn compile(
-        &self,
-        kind: &FieldType,
-        is_list: bool,
-        column: &DataType,
-        all: &DataType,
-    ) -> Result<Option<Write>, String> {
-        let column = flat(column);
-        Ok(match (kind, &column) {
-            (_, DataType::Null) => Some(Write::Nothing),
-            (_, DataType::Union(kinds, _)) => {
-                let each = kinds
-                    .iter()
-                    .map(|(id, it)| Ok((id, self.compile(kind, is_list, it.data_type(), written_as(it, all))?)));
-                let each = each.collect::<Result<Vec<_>, String>>()?;
-                let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing))) || all.is_null();
-                if !fits && *all == DataType::Float64 {
-                    // Integers beside floats are of several kinds too.
-                    return self.compile(kind, is_list, &column, &DataType::Utf8);
-                }
-                fits.then(|| {
-                    Write::Kinds(each.into_iter().map(|(id, it)| (id, it.unwrap_or(Write::Nothing))).collect())
-                })
-            }
-            (FieldType::Map(key, value), _) => {
-                let Some((entries, kinds)) = Entries::of(&column) else { return Ok(None) };
-                let writes = kinds.iter().map(|kind| self.compile(value, false, kind, &merged(kind)));
-                writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
-            }
-            _ if is_list => {
-                let Some(item) = item_of(&column) else { return Ok(None) };
-                self.compile(
-                    kind,
-                    false,
-                    item.data_type(),
-                    written_as(item, &merged_part(all, None, item.data_type())),
-                )?
-                .map(|item| Write::Repeated(Box::new(item)))
-            }
-            _ => match self.single(kind, &column, all)? {
-                None if *all == DataType::Utf8 => {
-                    self.single(kind, all, all)?.map(|it| Write::Text(column, Box::new(it)))
-                }
-                write => write,
-            },
-        })
-    }
-
-    fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<Write>, String> {
-        use DataType::*;
-        let Place { schema, scope, field } = *self;
-        if let FieldType::Scalar(scalar) = kind {
-            return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar)));
-        }
-        let (name, found) = schema.type_of(kind, scope).ok_or("its schema lacks a type")?;
-        let is_group = matches!(field.kind, FieldType::Group(_))
-            || !matches!(field.kind, FieldType::Map(..))
-                && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
-        Ok(match (found, column) {
-            (Found::Enum(constants), Utf8 | LargeUtf8 | Utf8View) => {
-                Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
-            }
-            (Found::Enum(_), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
-            (Found::Message(message), _) => match (special(name, message), column) {
-                (Some(_), _) if is_group => None,
-                (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
-                (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
-                (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then_some(Write::Wrapper(scalar)),
-                (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(is_group)),
-                (None, Struct(fields)) => {
-                    let puts = compile_message(schema, name, message, fields, all)?;
-                    Some(if is_group { Write::Group(puts) } else { Write::Message(puts) })
-                }
-                _ => None,
-            },
-        })
-    }
-}
-
 /// Returns whether the values of a column are of the kind of a scalar type.
-fn fits(scalar: Scalar, column: &DataType) -> bool {
+pub(super) fn fits(scalar: Scalar, column: &DataType) -> bool {
     use DataType::*;
     let column = flat(column);
     match scalar_type(scalar) {
@@ -328,8 +82,8 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
     }
 }
 
-fn message(puts: &[Put], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Written {
-    let is_set = |put: &&Put| !is_null(&columns[put.index], row);
+pub(super) fn message(puts: &[Put], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Written {
+    let is_set = |put: &&Put| has_value(&put.write, (&columns[put.index], row));
     for (at, own) in puts.iter().enumerate() {
         let rival = own.oneof.and_then(|_| puts[..at].iter().filter(is_set).find(|other| other.oneof == own.oneof));
         let column = &columns[own.index];
@@ -354,8 +108,14 @@ fn by_kind<'a>(mut write: &'a Write, mut cell: At<'a>) -> (&'a Write, At<'a>) {
     (write, cell)
 }
 
+/// Returns whether a cell neither is null nor counts as null.
+#[inline]
+fn has_value(write: &Write, cell: At<'_>) -> bool {
+    !is_null(cell.0, cell.1) && !matches!(by_kind(write, cell).0, Write::Null)
+}
+
 /// Writes a cell that is not null as the field with this number.
-fn put(number: u32, write: &Write, cell: At<'_>, out: &mut Vec<u8>) -> Written {
+pub(super) fn put(number: u32, write: &Write, cell: At<'_>, out: &mut Vec<u8>) -> Written {
     match by_kind(write, cell) {
         (Write::Text(own, write), cell) => {
             let text = as_text(cell, own)?;
@@ -364,7 +124,7 @@ fn put(number: u32, write: &Write, cell: At<'_>, out: &mut Vec<u8>) -> Written {
         (Write::Repeated(write), cell) => repeated(number, write, cell, out),
         (Write::Map(key, entries, writes), cell) => {
             entries.get(cell)?.into_iter().try_for_each(|(own, kind, value)| {
-                if is_null(value.0, value.1) {
+                if !has_value(&writes[kind], value) {
                     return Err("a value of a map is null, which Protobuf lacks".to_owned());
                 }
                 if is_null(own.0, own.1) || !fits(*key, own.0.data_type()) {
@@ -386,7 +146,7 @@ fn repeated(number: u32, write: &Write, (column, row): At<'_>, out: &mut Vec<u8>
     let (lists, mut packed) = (column.as_list::<i64>(), Vec::new());
     for index in lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize {
         match by_kind(write, (lists.values(), index)) {
-            (_, (items, at)) if is_null(items, at) => {
+            (write, item) if !has_value(write, item) => {
                 return Err("an item of a list is null, which Protobuf lacks".into());
             }
             (write, item) if matches!(wire_type(write), BYTES | GROUP) => put(number, write, item, out)?,
@@ -468,7 +228,7 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
             message(puts, column.as_struct().columns(), row, &mut inner)?;
             run(&inner);
         }
-        Write::Repeated(_) | Write::Map(..) | Write::Kinds(_) | Write::Text(..) | Write::Nothing => {
+        Write::Repeated(_) | Write::Map(..) | Write::Kinds(_) | Write::Text(..) | Write::Nothing | Write::Null => {
             return Err(OTHER_KIND.into());
         }
     }

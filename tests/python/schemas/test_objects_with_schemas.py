@@ -113,10 +113,10 @@ def test_a_field_of_text_gets_the_digits_of_a_uuid(topic: Subject, form: str, kn
     assert (topic.rows(), topic.latest()["version"]) == ([texts] * 5, 1)
 
 
-@pytest.mark.parametrize("form", ["avro", "json-schema"])
-def test_an_integer_joins_decimals_but_no_times(topic: Subject, form: str) -> None:
+@pytest.mark.parametrize(("form", "prices"), [("avro", ["1.50", "0"]), ("json-schema", [Decimal("1.50"), 0])])
+def test_an_integer_among_decimals_or_times_keeps_its_digits(topic: Subject, form: str, prices: list[object]) -> None:
     sent(topic, form, pd.DataFrame({"price": [Decimal("1.50"), 0], "at": [dt.datetime(2024, 1, 1), 1704067200000]}))
-    assert [row["price"] for row in topic.rows()] == [Decimal("1.50"), 0]
+    assert [row["price"] for row in topic.rows()] == prices
     assert topic.rows()[1]["at"] == "1704067200000"
 
 

@@ -1,0 +1,82 @@
+//! Properties whose types were inferred from Python's objects.
+//!
+//! Dicts, lists and objects of several kinds declare no types, so the first of them say little about later ones. Their property
+//! has the mark [`INFERRED`], and a new version widens it for each later column:
+//!
+//! | the types at one place | the new version has |
+//! |---|---|
+//! | integer and number | number |
+//! | strings with two meanings, such as dates and text | string |
+//! | two objects | the properties of both |
+//! | any other two types | no condition |
+
+use arrow_schema::{DataType, Field};
+use serde_json::{Value, json};
+use strandline_registry::json::Node;
+
+use crate::json_schema::EXACT;
+use crate::json_schema::write::{check_strings, value_schema};
+
+/// The keyword that marks such a property.
+const INFERRED: &str = "strandline.inferred";
+/// The names of an object that grows beyond this many are data, such as ids. Otherwise each table would need a version.
+const MAX_PROPERTIES: usize = 1000;
+
+/// Returns a marked property that also allows the values of a column; `None` if it stays as it is.
+pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
+    let mut wider = (property[INFERRED] == true).then(|| either(property.clone(), &of_kinds(column)))?;
+    mark(&mut wider);
+    (wider != *property).then_some(wider)
+}
+
+/// Marks a property, unless it allows all values.
+pub(super) fn mark(property: &mut Value) {
+    if property.get("type").is_some() {
+        property[INFERRED] = true.into();
+    }
+}
+
+/// Returns the schema of a column, with the narrowest one for the kinds of each union in it.
+fn of_kinds(column: &Field) -> Value {
+    let mut schema = value_schema(column);
+    match column.data_type() {
+        DataType::Union(kinds, _) => {
+            return kinds.iter().fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
+        }
+        DataType::Struct(fields) => fields.iter().for_each(|it| schema["properties"][it.name()] = of_kinds(it)),
+        DataType::LargeList(item) => schema["items"] = of_kinds(item),
+        _ => {}
+    }
+    schema
+}
+
+/// Returns a schema for the values of both. Each was made for a column, so it names at most one type, and then null.
+fn either(mut known: Value, made: &Value) -> Value {
+    let [one, other] = [&known, made].map(|it| it["type"][0].as_str().or(it["type"].as_str()));
+    let widen = |part: &mut Value, made: &Value| *part = either(part.take(), made);
+    match (one, other) {
+        (None, _) | (_, Some("null")) => {}
+        (Some("null"), _) => return made.clone(),
+        // A scan widens the column of a number that has more digits than its mark says.
+        (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
+        (Some("string"), Some("string")) if check_strings(&[Node { document: 0, value: &known }], made).is_ok() => {}
+        (Some("string"), Some("string")) | (Some("integer"), Some("number")) => return json!({"type": made["type"]}),
+        // An empty dict does not show that it is a map.
+        (Some("object"), Some("object")) if made["properties"] == json!({}) => {}
+        _ if one != other || known[EXACT] != made[EXACT] => return json!({}),
+        (Some("array"), _) => widen(&mut known["items"], &made["items"]),
+        _ if made["additionalProperties"].is_object() => {
+            widen(&mut known["additionalProperties"], &made["additionalProperties"]);
+        }
+        _ => {
+            for (name, own) in made["properties"].as_object().into_iter().flatten() {
+                let all = known["properties"].as_object_mut();
+                let Some(all) = all.filter(|all| all.len() < MAX_PROPERTIES || all.contains_key(name)) else {
+                    return json!({});
+                };
+                widen(all.entry(name).or_insert(json!({"type": "null"})), own);
+            }
+        }
+    }
+    known
+}

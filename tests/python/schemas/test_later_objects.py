@@ -1,0 +1,102 @@
+"""A subject that Python's objects have made takes the later objects of the same program, also after an upgrade."""
+
+from __future__ import annotations
+
+import datetime as dt
+import itertools
+import json
+import math
+import types
+import uuid
+from collections.abc import Callable
+from decimal import Decimal
+
+import jsonschema
+import pandas as pd
+import polars as pl
+import pytest
+
+from support.schemas import Subject
+
+ID, DAY = uuid.UUID(int=255), dt.date(2025, 1, 1)
+both_formats = pytest.mark.parametrize("form", ["avro", "protobuf"])
+
+
+def send(topic: Subject, form: str, *tables: list[object] | pl.Series) -> list[object]:
+    """Send each as the column `x`, and return that column of the topic."""
+    for cells in tables:
+        table = cells.to_frame("x") if isinstance(cells, pl.Series) else [{"x": cell} for cell in cells]
+        assert topic.producer.send_table(topic.topic, table, value_format=form).failed == []
+    return [row["x"] for row in topic.rows()]
+
+
+def test_the_json_schema_of_dicts_takes_each_kind_after_each_other(topic: Subject) -> None:
+    own = [None, 5, 5.5, "cafe", True, [], [1], ["a"], {}, {"a": 1}, {"a": 0.5, "b": "x"}]
+    others = [(DAY, str(DAY)), (b"\1", "01"), (Decimal("1.25"), 1.25), ({1: 2}, {"1": 2}), (math.nan, None)]
+    pairs = [*itertools.product([*zip(own, own, strict=True), *others], repeat=2)]
+    given, expected = (
+        [{f"f{at}": pair[turn][side] for at, pair in enumerate(pairs)} for turn in (0, 1, 0, 1)] for side in (0, 1)
+    )
+    assert len(send(topic, "json-schema", *([cell] for cell in given))) == 4
+    values, latest = [json.loads(message.value[5:]) for message in topic.messages()], topic.latest()
+    assert (values, latest["version"]) == ([{"x": cell} for cell in expected], 2)
+    validator = jsonschema.Draft7Validator(json.loads(latest["schema"]))
+    assert all(map(validator.is_valid, values))
+
+
+def test_a_wider_property_keeps_the_types_that_still_hold(topic: Subject) -> None:
+    first, later = {"price": 5, "zip": 10115, "day": DAY}, {"price": 5.5, "zip": "SW1", "day": math.nan}
+    assert send(topic, "json-schema", [first], [later]) == [first | {"zip": "10115"}, later | {"day": None}]
+
+
+def test_ids_as_names_do_not_make_a_version_for_each_table(topic: Subject) -> None:
+    cells = [{f"id{turn}_{at}": at for at in range(600)} for turn in range(4)]
+    texts = send(topic, "json-schema", *([cell] for cell in cells))
+    assert ([*map(json.loads, texts)], topic.latest()["version"]) == (cells, 2)
+
+
+def test_a_declared_property_is_not_widened(topic: Subject) -> None:
+    send(topic, "json-schema", pl.Series([{"price": 5}]))
+    report = topic.producer.send_table(topic.topic, [{"x": {"price": 5.5}}], value_format="json-schema")
+    assert (len(report.failed), topic.latest()["version"]) == (1, 1)
+
+
+@both_formats
+def test_the_field_of_text_of_the_last_release_takes_the_objects_that_made_it(topic: Subject, form: str) -> None:
+    cells = [{"id": ID}, [ID], {"hash": 2**63}, [2**70], frozenset([1]), types.MappingProxyType({"a": 1})]
+    of_polars = [pl.Series([{"a": 1}], dtype=pl.Object), pl.Series([7], dtype=pl.Int128)]
+    texts = send(topic, form, ["0"], *([cell] for cell in cells), *of_polars)
+    expected = [0, {"id": str(ID)}, [str(ID)], {"hash": 2**63}, [2**70], [1], {"a": 1}, {"a": 1}, 7]
+    assert ([*map(json.loads, texts)], topic.latest()["version"]) == (expected, 1)
+
+
+@pytest.mark.parametrize(("form", "cell", "text"), [("avro", dt.timedelta(0, 1), "PT1S"), ("protobuf", DAY, str(DAY))])
+def test_they_get_a_field_of_text_if_the_format_lacks_their_type(
+    new: Callable[[], Subject], form: str, cell: object, text: str
+) -> None:
+    for cells in ([cell, math.nan], [cell, pd.NA], pl.Series([cell, None], dtype=pl.Object)):
+        assert send(new(), form, cells) == [text, None]
+
+
+@both_formats
+def test_nan_is_null_in_each_optional_field_without_floats(topic: Subject, form: str) -> None:
+    full = {"count": 1, "note": "a", "flag": True, "user": {"id": 1}, "size": 0.5}
+    gaps, read = dict.fromkeys(full, math.nan), dict.fromkeys(full) | {"size": math.nan}
+    assert repr(send(topic, form, [full], [gaps], [full, gaps])) == repr([full, read] * 2)
+
+
+@pytest.mark.parametrize("field", ["int64 x", "string x", "repeated int64 x", "repeated string x"])
+def test_nan_fails_its_row_in_a_field_without_floats_and_nulls(topic: Subject, field: str) -> None:
+    topic.register(f'syntax = "proto3"; message Row {{ {field} = 1; }}', "PROTOBUF")
+    rows = [{"x": [cell] if "repeated" in field else cell} for cell in (1, math.nan)]
+    assert [row for row, _ in topic.producer.send_table(topic.topic, rows, value_format="protobuf").failed] == [1]
+
+
+@both_formats
+def test_bytes_are_names_of_fields(topic: Subject, form: str) -> None:
+    assert send(topic, form, [{b"id": 1}], [{"id": 2}]) == [{"id": 1}, {"id": 2}]
+
+
+@both_formats
+def test_decimals_with_integers_may_get_more_digits(topic: Subject, form: str) -> None:
+    assert send(topic, form, [Decimal("1.5"), 0], [Decimal("1.25"), 0]) == ["1.5", "0", "1.25", "0"]
