@@ -13,7 +13,7 @@ use arrow_buffer::i256;
 use arrow_cast::display::array_value_to_string;
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Field};
-use strandline_columns::encoder::{Encoder, UUID};
+use strandline_columns::encoder::{Encoder, Format, UUID};
 use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
 use strandline_json::raw;
 use strandline_json::write::Style;
@@ -104,7 +104,10 @@ fn is_null_in_union(column: &ArrayRef, row: usize) -> bool {
 pub(crate) fn as_text((column, row): At<'_>, own: &DataType) -> Result<ArrayRef, String> {
     let (cell, mut json) = (recast(&column.slice(row, 1), own).map_err(|error| error.to_string())?, Vec::new());
     let field = Field::new("", own.clone(), true).with_metadata([("ARROW:extension:name", UUID)]);
-    Encoder::new(&field, &cell, Style::Value.into()).ok_or(OTHER_KIND)?.write(0, &mut json)?;
+    let mut format = Format::from(Style::Value);
+    // As null, an infinite number would be lost.
+    format.options.allow_nan = own.is_floating();
+    Encoder::new(&field, &cell, format).ok_or(OTHER_KIND)?.write(0, &mut json)?;
     let text = raw::string(&json).or_else(|| (json != b"null").then(|| String::from_utf8_lossy(&json)));
     Ok(Arc::new(LargeStringArray::from(vec![text.as_deref()])))
 }

@@ -35,7 +35,7 @@ pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
             (Int32, Int64 | UInt32) | (UInt32, Int64) => Int64,
             (UInt32, UInt64) => UInt64,
             (Int32 | Int64, UInt64) => Decimal128(20, 0),
-            (Int32 | UInt32 | Float32, Float32 | Float64) => Float64,
+            (Int32 | UInt32 | Float16 | Float32, Float16 | Float32 | Float64) => Float64,
             (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
                 Timestamp(*one.max(other), zone.clone())
             }
@@ -100,7 +100,7 @@ fn of_schemas(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
     let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
     // A value that the answer cannot hold makes its column `wider`.
     let answer = |one: &DataType, other: &DataType| match (one, other) {
-        (Int64 | UInt64, Float32 | Float64) => Some(Float64),
+        (Int64 | UInt64, Float16 | Float32 | Float64) => Some(Float64),
         (Int32, Date32 | Time32(_)) | (Int32 | Int64, Timestamp(..) | Time64(_)) => Some(other.clone()),
         (Boolean, _) if is_protobuf && is_integer(other) => Some(other.clone()),
         (_, Decimal128(..)) if is_protobuf && (is_integer(one) || *one == Boolean) => Some(other.clone()),

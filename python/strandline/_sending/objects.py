@@ -279,7 +279,7 @@ class Typed:
 
         groups = groups_of(cells)
         # Only the field says whether NaN is a number or a missing value, so it gets a child of its own.
-        keeps_nan = float in groups and not (self.is_json or self.nan_is_null)
+        keeps_nan = bool(groups & NUMBERS - {int}) and not (self.is_json or self.nan_is_null)
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         if is_simple and not (keeps_nan and any(map(operator.ne, cells, cells))):
             try:
@@ -293,10 +293,10 @@ class Typed:
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
-            elif kind is float and cell != cell and (self.nan_is_null or float not in groups):
-                kind = _NONE
             elif kind is float and cell != cell and keeps_nan:
                 kind = "nan"
+            elif kind is float and cell != cell and (self.nan_is_null or float not in groups):
+                kind = _NONE
             rows.setdefault(kind, []).append(row)
         named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
         special = {name: rows.pop(kind) for name, kind in named if kind in rows}

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from decimal import Decimal
 
 import jsonschema
+import numpy as np
 import pandas as pd
 import polars as pl
 import pytest
@@ -100,3 +101,14 @@ def test_bytes_are_names_of_fields(topic: Subject, form: str) -> None:
 @both_formats
 def test_decimals_with_integers_may_get_more_digits(topic: Subject, form: str) -> None:
     assert send(topic, form, [Decimal("1.5"), 0], [Decimal("1.25"), 0]) == ["1.5", "0", "1.25", "0"]
+
+
+@both_formats
+@pytest.mark.parametrize("short", [np.float16, np.float32])
+def test_nan_beside_short_floats_stays_a_number(topic: Subject, form: str, short: type) -> None:
+    assert repr(send(topic, form, [short(1), math.nan])) == "[1.0, nan]"
+
+
+@both_formats
+def test_an_infinite_number_among_texts_is_not_lost(topic: Subject, form: str) -> None:
+    assert send(topic, form, [["a"]], [["a", -math.inf]])[1] == ["a", "-Infinity"]
