@@ -252,7 +252,10 @@ pub(crate) fn float(column: &ArrayRef, row: usize) -> Result<f32, String> {
 
 /// Returns a number as the unscaled number of a decimal.
 pub(crate) fn decimal(column: &ArrayRef, row: usize, precision: u32, scale: i64) -> Result<i256, String> {
-    let misfit = || format!("a number does not fit a decimal of {precision} digits, {scale} of them after the point");
+    let misfit = || {
+        let advice = "round the column, or register a version with more digits";
+        format!("a number does not fit a decimal of {precision} digits, {scale} of them after the point: {advice}")
+    };
     let (number, own) = match column.data_type() {
         DataType::Decimal128(_, own) => {
             (i256::from_i128(column.as_primitive::<Decimal128Type>().value(row)), i64::from(*own))

@@ -196,6 +196,11 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
     return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], True)
 
 
+def _is_special_decimal(cell: object) -> bool:
+    """Return whether a cell is a decimal that Arrow lacks: NaN or infinity."""
+    return isinstance(cell, Decimal) and not cell.is_finite()
+
+
 def _is_name(key: object) -> bool:
     """Return whether the key of a dict can be the name of a field."""
     return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
@@ -278,6 +283,8 @@ class Typed:
         import pyarrow as pa
 
         groups = groups_of(cells)
+        if Decimal in groups and any(map(_is_special_decimal, cells)):
+            return self.column([_simpler(cell) if _is_special_decimal(cell) else cell for cell in cells], may_be_text)
         # Only the field says whether NaN is a number or a missing value, so it gets a child of its own.
         keeps_nan = bool(groups & NUMBERS - {int}) and not (self.is_json or self.nan_is_null)
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE

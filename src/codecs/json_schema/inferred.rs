@@ -6,6 +6,7 @@
 //! | the types at one place | the new version has |
 //! |---|---|
 //! | integer and number | number |
+//! | two decimals | the larger scale |
 //! | strings with two meanings, such as dates and text | string |
 //! | two objects | the properties of both |
 //! | any other two types | no condition |
@@ -14,8 +15,8 @@ use arrow_schema::{DataType, Field};
 use serde_json::{Value, json};
 use strandline_registry::json::Node;
 
-use crate::json_schema::EXACT;
-use crate::json_schema::write::{check_strings, value_schema};
+use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
+use crate::json_schema::{EXACT, exact_type};
 
 /// The keyword that marks such a property.
 const INFERRED: &str = "strandline.inferred";
@@ -43,8 +44,10 @@ fn of_kinds(column: &Field) -> Value {
         DataType::Union(kinds, _) => {
             return kinds.iter().fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
         }
+        // DuckDB has durations as intervals, whose text would make text of the earlier ones.
+        DataType::Interval(_) => return json!({"type": "null"}),
         DataType::Struct(fields) => fields.iter().for_each(|it| schema["properties"][it.name()] = of_kinds(it)),
-        DataType::LargeList(item) => schema["items"] = of_kinds(item),
+        DataType::List(item) | DataType::LargeList(item) => schema["items"] = of_kinds(item),
         _ => {}
     }
     schema
@@ -57,12 +60,14 @@ fn either(mut known: Value, made: &Value) -> Value {
     match (one, other) {
         (None, _) | (_, Some("null")) => {}
         (Some("null"), _) => return made.clone(),
+        _ if scale(&known).zip(scale(made)).is_some_and(|(known, own)| own > known) => return made.clone(),
         // A scan widens the column of a number that has more digits than its mark says.
         (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
         (Some("string"), Some("string")) if check_strings(&[Node { document: 0, value: &known }], made).is_ok() => {}
         (Some("string"), Some("string")) | (Some("integer"), Some("number")) => return json!({"type": made["type"]}),
         // An empty dict does not show that it is a map.
         (Some("object"), Some("object")) if made["properties"] == json!({}) => {}
+        _ if is_map_as_list(&known, made) => {}
         _ if one != other || known[EXACT] != made[EXACT] => return json!({}),
         (Some("array"), _) => widen(&mut known["items"], &made["items"]),
         _ if made["additionalProperties"].is_object() => {
@@ -79,4 +84,9 @@ fn either(mut known: Value, made: &Value) -> Value {
         }
     }
     known
+}
+
+/// Returns the number of digits after the point, if a schema is marked as one of decimals.
+fn scale(schema: &Value) -> Option<i8> {
+    if let DataType::Decimal128(_, scale) = exact_type(schema[EXACT].as_str()?)? { Some(scale) } else { None }
 }

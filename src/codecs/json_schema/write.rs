@@ -39,7 +39,7 @@ use crate::json_schema;
 use crate::json_schema::inferred::{mark, widened};
 pub use crate::json_schema::scanned::Top;
 use crate::json_schema::scanned::{Restorer, declares_value};
-use crate::json_schema::{EXACT, exact_name};
+use crate::json_schema::{EXACT, MAP, exact_name};
 use strandline_columns::encoder::JSON;
 use strandline_columns::types::flat;
 use strandline_json::raw;
@@ -253,6 +253,12 @@ pub(super) fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), Stri
     ))
 }
 
+/// Returns whether a schema is one of maps, and a column may have them as [`pairs`].
+pub(super) fn is_map_as_list(schema: &Value, made: &Value) -> bool {
+    let has_pairs = types(&made["items"]).all(|name| name == "array") || made["items"]["properties"]["key"].is_object();
+    schema[EXACT] == MAP && types(made).eq(["array"]) && has_pairs
+}
+
 /// Returns whether the schema of a column has bytes at any depth.
 fn has_bytes(made: &Value) -> bool {
     let properties = made["properties"].as_object().into_iter().flat_map(Map::values);
@@ -275,6 +281,9 @@ fn compare<'a>(
     let is_null = |schema: &Value| schema["type"] == "null" || schema["type"] == json!(["null"]);
     if is_null(node.value) && !is_null(made) && node.document == 0 {
         changes.push((node.value, None, made.clone()));
+        return Ok(true);
+    }
+    if is_map_as_list(node.value, made) {
         return Ok(true);
     }
     let parts = parts(schema, node);
@@ -365,7 +374,7 @@ impl<'a> Checker<'a> {
 
     fn mend(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
         let Some(node) = node else { return out.extend_from_slice(json) };
-        if let Some(members) = raw::members(json) {
+        if let Some(members) = raw::members(json).or_else(|| (node.value[EXACT] == MAP).then(|| pairs(json))?) {
             let parts = parts(self.schema, node);
             out.push(b'{');
             for (name, value) in members {
@@ -395,6 +404,16 @@ impl<'a> Checker<'a> {
             out.extend_from_slice(json);
         }
     }
+}
+
+/// Returns the entries of a map that is written as a list: of pairs by pandas, and of `key` and `value` by polars.
+fn pairs(json: &[u8]) -> Option<Vec<raw::Member<'_>>> {
+    let pair = |entry| match (raw::items(entry).as_deref(), raw::members(entry).as_deref()) {
+        (Some(&[key, value]), _) => Some((raw::string(key)?, value)),
+        (_, Some(both @ [_, _])) => Some((raw::string(raw::get(both, "key")?)?, raw::get(both, "value")?)),
+        _ => None,
+    };
+    raw::items(json)?.into_iter().map(pair).collect()
 }
 
 /// Returns the schema of an object with these columns.

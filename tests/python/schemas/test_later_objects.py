@@ -35,6 +35,8 @@ def test_the_json_schema_of_dicts_takes_each_kind_after_each_other(topic: Subjec
     own = [None, 5, 5.5, "cafe", True, [], [1], ["a"], {}, {"a": 1}, {"a": 0.5, "b": "x"}]
     others = [(DAY, str(DAY)), (b"\1", "01"), (Decimal("1.25"), 1.25), ({1: 2}, {"1": 2}), (math.nan, None)]
     pairs = [*itertools.product([*zip(own, own, strict=True), *others], repeat=2)]
+    # pandas has an empty map as an empty list.
+    pairs.remove((({1: 2}, {"1": 2}), ([], [])))
     given, expected = (
         [{f"f{at}": pair[turn][side] for at, pair in enumerate(pairs)} for turn in (0, 1, 0, 1)] for side in (0, 1)
     )
@@ -48,6 +50,26 @@ def test_the_json_schema_of_dicts_takes_each_kind_after_each_other(topic: Subjec
 def test_a_wider_property_keeps_the_types_that_still_hold(topic: Subject) -> None:
     first, later = {"price": 5, "zip": 10115, "day": DAY}, {"price": 5.5, "zip": "SW1", "day": math.nan}
     assert send(topic, "json-schema", [first], [later]) == [first | {"zip": "10115"}, later | {"day": None}]
+
+
+def test_a_decimal_within_a_dict_may_get_more_digits(topic: Subject) -> None:
+    cells = [{"price": Decimal(price)} for price in ("9.99", "1.999", "5.5")]
+    assert send(topic, "json-schema", *([cell] for cell in cells)) == cells
+
+
+@pytest.mark.parametrize("method", ["to_pandas", "to_polars", "to_duckdb"])
+def test_a_map_that_is_sent_back_stays_an_object(topic: Subject, method: str) -> None:
+    send(topic, "json-schema", [{"counts": {101: 2}}])
+    frame = getattr(topic.scan(columns=["x"]), method)()
+    topic.producer.send_table(topic.topic, frame, value_format="json-schema")
+    first, again = topic.messages()
+    assert again.value == first.value
+
+
+def test_an_interval_does_not_make_text_of_earlier_durations(topic: Subject) -> None:
+    send(topic, "json-schema", [{"took": dt.timedelta(hours=1)}])
+    with pytest.raises(ValueError, match="the schema has duration"):
+        topic.producer.send_table(topic.topic, topic.scan(columns=["x"]).to_duckdb(), value_format="json-schema")
 
 
 def test_ids_as_names_do_not_make_a_version_for_each_table(topic: Subject) -> None:
@@ -112,3 +134,8 @@ def test_nan_beside_short_floats_stays_a_number(topic: Subject, form: str, short
 @both_formats
 def test_an_infinite_number_among_texts_is_not_lost(topic: Subject, form: str) -> None:
     assert send(topic, form, [["a"]], [["a", -math.inf]])[1] == ["a", "-Infinity"]
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+def test_nan_among_decimals_is_null(topic: Subject, form: str) -> None:
+    assert send(topic, form, [Decimal("1.5"), Decimal("NaN"), pd.NA]) == [Decimal("1.5"), None, None]
