@@ -216,7 +216,7 @@ impl Cells {
     /// Adds a cell of text or bytes.
     pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Decoded {
         match &mut self.store {
-            Store::Text(_) if std::str::from_utf8(bytes).is_err() => return Err("a text is not UTF-8"),
+            Store::Text(_) if !bytes.is_ascii() && str::from_utf8(bytes).is_err() => return Err("a text is not UTF-8"),
             Store::Text(run) | Store::Binary(run) => run.push(bytes),
             _ => return Err(MISFIT),
         }

@@ -37,7 +37,7 @@ fn zigzag(raw: u64) -> i64 {
 }
 
 /// Reads a number without zigzag, of at most `most` bytes, at `*at` and moves `*at` after it.
-#[inline]
+#[inline(always)]
 fn read_unsigned(bytes: &[u8], at: &mut usize, most: usize) -> Option<u64> {
     let mut value = 0u64;
     for index in 0..most {

@@ -35,7 +35,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a variable-length number; `None` if it is cut or too long.
-    #[inline]
+    #[inline(always)]
     pub fn varint(&mut self) -> Option<u64> {
         if let [first @ 0..=0x7f, rest @ ..] = self.rest {
             self.rest = rest;
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// A sentence about invalid bytes.
-    #[inline]
+    #[inline(always)]
     pub fn field(&mut self) -> Result<Option<(u32, Value<'a>)>, &'static str> {
         if self.rest.is_empty() {
             return Ok(None);
