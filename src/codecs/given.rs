@@ -18,7 +18,7 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The child of a union for the dicts that lack the field.
 pub(crate) const ABSENT: &str = "absent";
-/// The child of a union for Python's NaN, which is null in a field that has no floats.
+/// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
 pub(crate) const NAN: &str = "nan";
 
 /// Returns whether a column was made of Python's objects. Its texts are `LargeUtf8`, so `Utf8` in its merged type is a conflict.
@@ -61,7 +61,8 @@ pub(crate) fn has_union(kind: &DataType) -> bool {
 pub(crate) fn merged(kind: &DataType) -> DataType {
     match (kind, item_of(kind)) {
         (DataType::Union(fields, _), _) => {
-            fields.iter().fold(DataType::Null, |all, (_, field)| match (all, merged(field.data_type())) {
+            let typed = fields.iter().filter(|(_, field)| field.name() != NAN);
+            typed.fold(DataType::Null, |all, (_, field)| match (all, merged(field.data_type())) {
                 // An integer among decimals is one of them, but one among times has no unit.
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_decimal() => kind,
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_temporal() => DataType::Utf8,

@@ -25,7 +25,7 @@ from strandline._sending.objects import (
     NUMBERS,
     Absent,
     Typed,
-    any_time,
+    any_size,
     groups_of,
     has_foreign_nulls,
     has_foreign_parts,
@@ -98,9 +98,7 @@ class _Columns:
                     return single(cells, True)
         elif self.value_format != "json":
             try:
-                is_mixed = not (
-                    self.is_json or has_one_type(cells, True, wider=any_time) or groups_of(cells) <= NUMBERS
-                )
+                is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_size))
                 column = Typed(self.is_json, of_pandas).column(cells, is_mixed)
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
@@ -114,7 +112,8 @@ class _Columns:
 
         The bytes of a key depend on the answer, and so does its partition: for keys it must never change.
         """
-        if self.is_json and not of_pandas and any(isinstance(it, Mapping | list | tuple | set) for it in cells):
+        nested = (it for it in cells if isinstance(it, Mapping | list | tuple | set))
+        if self.is_json and any(not of_pandas or has_inner_nanos(it) for it in nested):
             return False
         if not is_key:
             return has_one_type(cells, not self.is_json)

@@ -206,9 +206,9 @@ def _is_name(key: object) -> bool:
     return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
 
 
-def any_time(group: object) -> object:
-    """Return one group for all times and one for all durations, whatever their zones and units."""
-    return group[:1] if isinstance(group, tuple) else group
+def any_size(group: object) -> object:
+    """Return one group for all times, one for all durations and one for all floats, whatever their zones and sizes."""
+    return group[:1] if isinstance(group, tuple) else float if group in NUMBERS - {int} else group
 
 
 def has_one_type(
@@ -277,6 +277,8 @@ class Typed:
     # Whether the values become JSON, which has a form for all that Arrow refuses.
     is_json: bool
     nan_is_null: bool
+    # Whether the cells are parts of dicts or lists. Their NaN is a child of a union, because the field decides what it is.
+    is_inner: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
         """Convert cells of any kinds. With `may_be_text`, a field that has no other type for them gets their JSON."""
@@ -285,10 +287,10 @@ class Typed:
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
             return self.column([_simpler(cell) if _is_special_decimal(cell) else cell for cell in cells], may_be_text)
-        # Only the field says whether NaN is a number or a missing value, so it gets a child of its own.
-        keeps_nan = bool(groups & NUMBERS - {int}) and not (self.is_json or self.nan_is_null)
+        has_floats = bool(groups & NUMBERS - {int})
+        sets_nan_apart = has_floats and self.is_inner and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
-        if is_simple and not (keeps_nan and any(map(operator.ne, cells, cells))):
+        if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
             try:
                 return self._single(cells, nan_is_null=self.nan_is_null or float not in groups)
             except OverflowError:
@@ -300,9 +302,9 @@ class Typed:
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
-            elif kind is float and cell != cell and keeps_nan:
+            elif kind in NUMBERS and sets_nan_apart and cell != cell:
                 kind = "nan"
-            elif kind is float and cell != cell and (self.nan_is_null or float not in groups):
+            elif kind is float and cell != cell and (self.nan_is_null or not has_floats):
                 kind = _NONE
             rows.setdefault(kind, []).append(row)
         named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
@@ -336,8 +338,7 @@ class Typed:
         if kind == "uint64":
             return pa.array(cells, pa.uint64())
         mask = pa.array([cell is None for cell in cells])
-        # JSON has null for NaN, which must not give its type to a part of an object.
-        inner = Typed(self.is_json, self.nan_is_null or self.is_json)
+        inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
         if isinstance(kind, tuple) and kind[0] is dict:
             parts = [inner.column([None if cell is None else cell[name] for cell in cells]) for name in kind[1:]]
             if not parts:
@@ -352,10 +353,13 @@ class Typed:
             keys = self.column([key for cell in present for key in cell])
             values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
-        if all(
+        are_arrays = all(
             type(it).__name__ == "ndarray" and it.ndim == 1 and it.dtype == present[0].dtype != "O" for it in present
-        ):
-            items = pa.concat_arrays([self._single(cell, self.nan_is_null) for cell in present])
+        )
+        if are_arrays:
+            items = pa.concat_arrays([self._single(cell, True) for cell in present])
+            if items.null_count and pa.types.is_floating(items.type) and not self.is_json:
+                items = _with_nan_apart(items)
         else:
             items = inner.column([item for cell in present for item in cell])
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
@@ -373,6 +377,15 @@ class Typed:
             # Otherwise the schema would allow no later value with more digits than the first ones have.
             return array.cast(pa.decimal128(38, array.type.scale))
         return array.cast(pa.large_string()) if array.type == pa.string() else array
+
+
+def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
+    """Return floats whose nulls were NaN as a union with a child for these."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    own, gaps = (pc.indices_nonzero(mask).to_pylist() for mask in (floats.is_valid(), floats.is_null()))
+    return _union([("nan", gaps, pa.repeat(math.nan, len(gaps))), ("one", own, floats.drop_null())], len(floats))
 
 
 def _simpler(cell: object) -> object:

@@ -143,14 +143,14 @@ impl<'a> Compiler<'a> {
         let converts_decimals = self.converts_decimals;
         self.converts_decimals |=
             kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
-        let schema = self.schema;
-        let has_floats = branches(schema, id).any(|it| matches!(schema.kind(it), Kind::Float | Kind::Double));
         for (number, kind) in kinds.iter() {
-            if kind.name() == NAN
-                && !has_floats
-                && let Ok(Write::Union(Some(null), _)) = self.compile(id, &DataType::Null, all)
-            {
-                writes.push((number, Ok(Write::Union(None, vec![(null, Write::Null)]))));
+            let as_null = match (kind.name() == NAN).then(|| self.compile(id, &DataType::Null, all)) {
+                Some(Ok(Write::Union(Some(null), _))) => Some(Write::Union(None, vec![(null, Write::Null)])),
+                Some(Ok(Write::Null)) => Some(Write::Null),
+                _ => None,
+            };
+            if let Some(write) = as_null {
+                writes.push((number, Ok(write)));
                 continue;
             }
             let write = self.inner(id, kind.data_type(), written_as(kind, all));

@@ -21,7 +21,7 @@ use crate::json_schema::{EXACT, exact_type};
 /// The keyword that marks such a property.
 const INFERRED: &str = "strandline.inferred";
 /// The names of an object that grows beyond this many are data, such as ids. Otherwise each table would need a version.
-const MAX_PROPERTIES: usize = 1000;
+const MAX_PROPERTIES: usize = 256;
 
 /// Returns a marked property that also allows the values of a column; `None` if it stays as it is.
 pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
@@ -61,6 +61,7 @@ fn either(mut known: Value, made: &Value) -> Value {
         (None, _) | (_, Some("null")) => {}
         (Some("null"), _) => return made.clone(),
         _ if scale(&known).zip(scale(made)).is_some_and(|(known, own)| own > known) => return made.clone(),
+        (Some("integer"), _) if scale(made) == Some(0) => {}
         // A scan widens the column of a number that has more digits than its mark says.
         (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
         (Some("string"), Some("string")) if check_strings(&[Node { document: 0, value: &known }], made).is_ok() => {}

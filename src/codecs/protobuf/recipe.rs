@@ -31,7 +31,7 @@ use crate::given::{
 };
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
-use crate::protobuf::types::{Special, scalar_type, special};
+use crate::protobuf::types::{Special, special};
 use crate::protobuf::write::{Put, Write, fits, message, put};
 use crate::write_cells::{Entries, widest};
 use crate::{WritesRows, check_registers};
@@ -151,7 +151,8 @@ fn compile_message(
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
-        let place = Place { schema, scope, field };
+        let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
+        let place = Place { schema, scope, field, is_optional };
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
             _ if is_empty(column) && !is_plain => Write::Nothing,
@@ -178,6 +179,8 @@ struct Place<'a> {
     schema: &'a ProtoSchema,
     scope: &'a str,
     field: &'a protobuf::Field,
+    /// Whether it has one value, which may be null.
+    is_optional: bool,
 }
 
 impl Place<'_> {
@@ -196,9 +199,8 @@ impl Place<'_> {
             (_, DataType::Union(kinds, _)) => {
                 let each = kinds.iter().map(|(id, it)| {
                     let write = self.compile(kind, is_list, it.data_type(), written_as(it, all))?;
-                    let is_float = |own: &Scalar| scalar_type(*own).is_floating();
-                    let has_floats = matches!(&write, Some(Write::Scalar(own) | Write::Wrapper(own)) if is_float(own));
-                    Ok((id, if it.name() == NAN && !has_floats { Some(Write::Null) } else { write }))
+                    let is_null = it.name() == NAN && (self.is_optional || write.is_none());
+                    Ok((id, if is_null { Some(Write::Null) } else { write }))
                 });
                 let each = each.collect::<Result<Vec<_>, String>>()?;
                 let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing | Write::Null)))
@@ -237,7 +239,7 @@ impl Place<'_> {
 
     fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<Write>, String> {
         use DataType::*;
-        let Place { schema, scope, field } = *self;
+        let Place { schema, scope, field, .. } = *self;
         if let FieldType::Scalar(scalar) = kind {
             return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar)));
         }

@@ -102,17 +102,32 @@ def test_they_get_a_field_of_text_if_the_format_lacks_their_type(
 
 
 @both_formats
-def test_nan_is_null_in_each_optional_field_without_floats(topic: Subject, form: str) -> None:
-    full = {"count": 1, "note": "a", "flag": True, "user": {"id": 1}, "size": 0.5}
-    gaps, read = dict.fromkeys(full, math.nan), dict.fromkeys(full) | {"size": math.nan}
-    assert repr(send(topic, form, [full], [gaps], [full, gaps])) == repr([full, read] * 2)
+def test_nan_within_a_dict_is_null_in_each_optional_field(topic: Subject, form: str) -> None:
+    full = {"count": 2**60 + 1, "note": "a", "flag": True, "user": {"id": 1}, "size": 0.5}
+    gaps = dict.fromkeys(full, math.nan)
+    assert repr(send(topic, form, [full, gaps], [full], [gaps])) == repr([full, dict.fromkeys(full)] * 2)
 
 
-@pytest.mark.parametrize("field", ["int64 x", "string x", "repeated int64 x", "repeated string x"])
-def test_nan_fails_its_row_in_a_field_without_floats_and_nulls(topic: Subject, field: str) -> None:
-    topic.register(f'syntax = "proto3"; message Row {{ {field} = 1; }}', "PROTOBUF")
-    rows = [{"x": [cell] if "repeated" in field else cell} for cell in (1, math.nan)]
-    assert [row for row, _ in topic.producer.send_table(topic.topic, rows, value_format="protobuf").failed] == [1]
+def test_nan_within_a_dict_gives_no_type_to_a_new_field(topic: Subject) -> None:
+    assert send(topic, "avro", [{"note": math.nan}], [{"note": "a"}]) == [{"note": None}, {"note": "a"}]
+
+
+def test_nan_is_a_number_or_fails_its_row_where_null_is_impossible(topic: Subject) -> None:
+    topic.register('syntax = "proto3"; message Row { repeated double x = 1; repeated int64 y = 2; }', "PROTOBUF")
+    cells = [1.0, math.nan]
+    assert repr(send(topic, "protobuf", [cells], [np.array(cells)])) == repr([cells] * 2)
+    frame = pd.DataFrame({"x": [np.array(cells)] * 2, "y": [[1], [1, math.nan]]})
+    assert [row for row, _ in topic.producer.send_table(topic.topic, frame, value_format="protobuf").failed] == [1]
+
+
+@both_formats
+def test_floats_of_several_sizes_within_dicts_are_numbers(topic: Subject, form: str) -> None:
+    cells = [{"v": np.float32(1.5)}, {"v": 0.25}, {"v": 0}]
+    assert send(topic, form, cells) == cells
+
+
+def test_a_whole_decimal_leaves_a_property_of_integers_as_it_is(topic: Subject) -> None:
+    assert repr(send(topic, "json-schema", [{"n": 1}], [{"n": Decimal(2)}])) == repr([{"n": 1}, {"n": 2}])
 
 
 @both_formats

@@ -176,6 +176,7 @@ def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject,
         ([1e-7, pd.NA], False, "json", "1e-07"),
         ([NOON, math.nan], False, "json", '"2025-01-01T12:00:00.500000"'),
         ([NOON, pd.NaT], False, "json", '"2025-01-01T12:00:00.500"'),
+        ([{"at": pd.Timestamp(1)}], True, "json", '{"at":"1970-01-01T00:00:00.000000001"}'),
         ([NOON, pd.Timestamp(1)], False, "avro", '"2025-01-01T12:00:00.500"'),
     ],
 )
