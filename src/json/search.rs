@@ -1,4 +1,6 @@
 //! Finds digits, quotes and expected names in JSON text, several bytes at a time.
+//!
+//! The bytes are compared as numbers, because the profile `release` makes no vector instructions of a loop over them.
 
 use memchr::memchr2;
 
@@ -49,6 +51,19 @@ pub(crate) fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     }
 }
 
+/// Returns whether one of these bytes is a quote, a backslash or a control character.
+#[inline(always)]
+pub(crate) fn needs_escape(bytes: &[u8; 32]) -> bool {
+    const ONES: u64 = u64::MAX / 0xFF;
+    let marks = bytes.as_chunks().0.iter().fold(0, |marks, word| {
+        let word = u64::from_le_bytes(*word);
+        // With its second bit flipped, a quote follows the control characters directly.
+        let low = (word ^ (ONES * 2)).wrapping_sub(ONES * 0x21);
+        marks | (low | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
+    });
+    marks & (ONES << 7) != 0
+}
+
 /// The bytes between two values of an object: the separator, the name and the colon.
 #[derive(Debug, Default)]
 pub struct Lead {
@@ -72,9 +87,10 @@ impl Lead {
     #[inline]
     pub(crate) fn length_in(&self, rest: &[u8]) -> Option<usize> {
         let is_next = match rest.first_chunk::<32>() {
-            // The compiler makes a few vector instructions of this.
             Some(next) if self.bytes.len() <= next.len() => {
-                (0..next.len()).fold(0, |differs, at| differs | ((next[at] ^ self.first[at]) & self.mask[at])) == 0
+                let half = |bytes: &[u8; 32], at: usize| u128::from_le_bytes(bytes.as_chunks().0[at]);
+                let differs = |at| (half(next, at) ^ half(&self.first, at)) & half(&self.mask, at);
+                differs(0) | differs(1) == 0
             }
             _ => rest.starts_with(&self.bytes),
         };
@@ -87,6 +103,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn each_byte_that_needs_an_escape_is_found_among_any_others() {
+        let is_special = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\');
+        for (own, others) in (0..=255).flat_map(|own| (0..=255).map(move |others| (own, others))) {
+            let mut bytes = [others; 32];
+            bytes[usize::from(others) % 32] = own;
+            assert_eq!(needs_escape(&bytes), bytes.iter().any(is_special), "{bytes:?}");
+        }
+    }
 
     proptest! {
         #[test]

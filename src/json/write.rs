@@ -1,5 +1,7 @@
 //! Writes numbers, texts and bytes as JSON, for Python's objects and for Arrow's cells alike.
 
+use crate::search::needs_escape;
+
 /// The spelling of the few values that have several. The bytes of a key choose its partition, so each way to send a key
 /// has a spelling that never changes.
 ///
@@ -143,9 +145,7 @@ pub fn text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let mut rest = text.as_bytes();
     loop {
-        // Without an early end within a chunk, the compiler makes vector instructions of this.
-        let is_plain = |chunk: &&[u8; 32]| !chunk.iter().fold(false, |found, byte| found | is_special(*byte));
-        let plain = 32 * rest.as_chunks().0.iter().take_while(is_plain).count();
+        let plain = 32 * rest.as_chunks().0.iter().take_while(|chunk| !needs_escape(chunk)).count();
         let end = plain + rest[plain..].iter().take_while(|byte| !is_special(**byte)).count();
         out.extend_from_slice(&rest[..end]);
         let Some((special, after)) = rest[end..].split_first() else { break };
