@@ -45,6 +45,7 @@ def three(folder: Path) -> Figures:
 
 MEASURES = {
     "one": lambda folder: measures.throughput(strandline, folder, SIZES),
+    "start": lambda folder: [measures.starting(strandline, folder)],
     "produce": lambda folder: [costs.large(costs.Peer("strandline", folder, {}))],
     "small": lambda folder: [costs.small(costs.Peer("strandline", folder, {}))],
     "three": lambda folder: [three(folder)],
