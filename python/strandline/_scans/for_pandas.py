@@ -40,7 +40,23 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     columns = {name: own[name] if name in own else frame[name] for name in table.column_names}
     # Arrow's memory is read-only. This is the only copy of a column of numbers; pandas leaves out times with a zone.
     columns |= {name: it.copy() for name, it in columns.items() if isinstance(it.dtype, pd.DatetimeTZDtype)}
+    for field in others.schema:
+        if has(field.type, _is_list_of_numbers) and frame[field.name].dtype == object:
+            columns[field.name] = np.fromiter(map(_writable, frame[field.name]), dtype=object, count=len(frame))
     return pd.DataFrame(columns, index=frame.index, copy=True)
+
+
+def _is_list_of_numbers(kind: pa.DataType) -> bool:
+    return bool(kind.num_fields == 1 and hasattr(kind, "value_type") and pa.types.is_primitive(kind.value_type))
+
+
+def _writable(cell: Any) -> Any:
+    """Return a cell with copies of the arrays of numbers in it, which pyarrow leaves in Arrow's memory."""
+    if isinstance(cell, np.ndarray):
+        return np.fromiter(map(_writable, cell), dtype=object, count=len(cell)) if cell.dtype == object else cell.copy()
+    if isinstance(cell, dict):
+        return {name: _writable(part) for name, part in cell.items()}
+    return type(cell)(map(_writable, cell)) if type(cell) in (list, tuple) else cell
 
 
 def stable_type(kind: pa.DataType) -> Any:

@@ -226,6 +226,13 @@ def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: 
     assert len(frame.sort_values(["c4", "key"]).query("c4 == 'b'")) == 549
 
 
+def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
+    producer.send(topic, {"own": [1.5], "model": {"layers": [[1.5]]}}).result()
+    frame = topic.to_pandas(value="json")
+    frame["own"][0][0] = frame["model"][0]["layers"][0][0] = 3
+    assert frame["own"][0].tolist() == frame["model"][0]["layers"][0].tolist() == [3]
+
+
 def test_a_frame_of_one_batch_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"number": 1, "share": 0.5}).result()
     frame = topic.to_pandas(value_format="json", columns=["offset", "timestamp", "number", "share"])
