@@ -1,7 +1,8 @@
 //! What is known about the columns of a frame that is sent, beyond their types.
 //!
 //! Python's objects keep their own types: a column of several kinds is a union, in which dicts with different names are
-//! different structs. Each cell is written by its own type. Only a new field needs one type for all, which is [`merged`].
+//! different structs, or one struct with absent cells. Each cell is written by its own type.
+//! Only a new field needs one type for all, which is [`merged`].
 
 use std::sync::Arc;
 
@@ -16,8 +17,6 @@ use strandline_columns::types::{children, flat, item_of, with_children};
 const CELLS: &str = "strandline.cells";
 /// The key in the metadata of a column that has only nulls so far.
 const EMPTY: &str = "strandline.empty";
-/// The child of a union for the dicts that lack the field.
-pub(crate) const ABSENT: &str = "absent";
 /// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
 pub(crate) const NAN: &str = "nan";
 

@@ -13,7 +13,7 @@ use arrow_buffer::i256;
 use arrow_cast::display::array_value_to_string;
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Field};
-use strandline_columns::encoder::{Encoder, Format, UUID};
+use strandline_columns::encoder::{Encoder, Format, UUID, is_absent};
 use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
 use strandline_json::raw;
 use strandline_json::write::Style;
@@ -156,7 +156,7 @@ impl Entries {
     pub(crate) fn get<'a>(&'a self, (column, row): At<'a>) -> Result<Vec<(At<'a>, usize, At<'a>)>, String> {
         let (pairs, range) = match self {
             Entries::Struct(names) => {
-                let values = column.as_struct().columns().iter().enumerate();
+                let values = column.as_struct().columns().iter().enumerate().filter(|(_, it)| !is_absent(it, row));
                 return Ok(values.map(|(at, values)| ((names, at), at, (values, row))).collect());
             }
             Entries::Map => {

@@ -17,7 +17,7 @@ use arrow_schema::{DataType, Field, FieldRef, TimeUnit};
 use strandline_json::write::{self, Constant, Options};
 use strandline_json::{Strictness, check, time};
 
-use crate::types::per_second;
+use crate::types::{absent_id, per_second};
 
 /// The extension of a column whose text is JSON.
 pub const JSON: &str = "arrow.json";
@@ -111,6 +111,11 @@ impl Encoder {
         }
         Ok(())
     }
+}
+
+/// Returns whether the dict of a row lacks this field.
+pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
+    absent_id(column.data_type()).is_some_and(|id| column.as_union().type_id(row) == id)
 }
 
 /// Writes the rows of several columns as objects.
@@ -275,6 +280,24 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         DataType::FixedSizeList(item, size) => {
             let (items, size) = (inner(item, column.as_fixed_size_list().values())?, size.as_usize());
             each(move |row, out| separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out)))
+        }
+        DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
+            let columns = column.as_struct().columns().to_vec();
+            let Objects(members) = Objects::new(fields, &columns, format)?;
+            each(move |row, out| {
+                let start = out.len();
+                for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, it)| !is_absent(it, row)) {
+                    lead.write(out);
+                    encoder.write(row, out)?;
+                }
+                // The first member that is present may begin with a comma.
+                match out.get_mut(start) {
+                    Some(first) => *first = b'{',
+                    None => out.push(b'{'),
+                }
+                out.push(b'}');
+                Ok(())
+            })
         }
         DataType::Struct(fields) => {
             let objects = Objects::new(fields, column.as_struct().columns(), format)?;

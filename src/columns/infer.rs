@@ -31,7 +31,7 @@ use crate::values::{column_name, data};
 const CELLS_PER_BYTE: u64 = 4;
 const FREE_CELLS: u64 = 1 << 22;
 /// An object with more names is a map, unless one of the objects has at least a fourth of them.
-pub(crate) const MANY_FIELDS: usize = 2_000;
+pub const MANY_FIELDS: usize = 2_000;
 /// An object with more names is a map in any case.
 const MAX_FIELDS: usize = 100_000;
 /// How deep columns may contain each other: pyarrow imports 64 levels. Deeper values are text.

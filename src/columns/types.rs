@@ -78,6 +78,12 @@ pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
+/// Returns the type id of the cells whose dicts lack this field, if a column has any.
+pub fn absent_id(kind: &DataType) -> Option<i8> {
+    let DataType::Union(kinds, _) = kind else { return None };
+    kinds.iter().find(|(_, it)| it.name() == "absent" && it.data_type().is_null()).map(|(id, _)| id)
+}
+
 /// Returns the fields directly within a type.
 pub fn children(kind: &DataType) -> Vec<FieldRef> {
     match kind {

@@ -29,6 +29,7 @@ from strandline._sending.objects import (
     groups_of,
     has_foreign_nulls,
     has_foreign_parts,
+    has_inexact_integers,
     has_inner_nanos,
     has_one_type,
     in_one_unit,
@@ -93,13 +94,15 @@ class _Columns:
             # In a struct, dicts with different names would be written with each other's names.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
         if is_typed:
+            # pyarrow ignores a mask.
+            cells = [it.tolist() if type(it).__name__ == "MaskedArray" else it for it in cells]
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     return single(cells, True)
         elif self.value_format != "json":
             try:
                 is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_size))
-                column = Typed(self.is_json, of_pandas).column(cells, is_mixed)
+                column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
             except (pa.ArrowException, TypeError, ValueError) as error:
                 raise ValueError(f"column {name!r}: {error}") from error
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)

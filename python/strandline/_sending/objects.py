@@ -1,7 +1,7 @@
 """Python's objects as the cells of a table: each keeps its own type, whatever the other cells have.
 
 JSON is written from the objects themselves. A schema needs Arrow's types, so a column of several kinds becomes a union,
-in which dicts with different names are different structs.
+in which dicts with different names are different structs. Very many of these become one struct with absent cells.
 """
 
 from __future__ import annotations
@@ -9,14 +9,16 @@ from __future__ import annotations
 import dataclasses
 import datetime as dt
 import enum
+import graphlib
 import json
 import math
 import numbers
 import operator
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
-from itertools import chain
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -33,6 +35,8 @@ _GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearr
 NUMBERS = frozenset([int, float, "float32", "float16"])
 # A union has at most 128 children.
 _CHILDREN = 100
+# An array takes about as long to make as this many cells.
+_CELLS_PER_ARRAY = 30
 
 
 class Absent:
@@ -192,6 +196,8 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
     if is_inner and any(type(cell) is int and not -(2**63) <= cell < 2**63 for cell in cells):
         return True
     nested = {kind for kind in kinds if issubclass(kind, dict | list | tuple | set)}
+    if len(nested | {kind for kind in kinds if kind.__name__ == "ndarray"}) > 1:
+        return True
     parts = (cell.values() if isinstance(cell, dict) else cell for cell in cells if type(cell) in nested)
     return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], True)
 
@@ -204,6 +210,11 @@ def _is_special_decimal(cell: object) -> bool:
 def _is_name(key: object) -> bool:
     """Return whether the key of a dict can be the name of a field."""
     return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
+
+
+def has_inexact_integers(cells: Sequence[Any]) -> bool:
+    """Return whether floats are beside integers that a float may round."""
+    return groups_of(cells) == {int, float} and any(_group(cell) is int and abs(int(cell)) > 2**53 for cell in cells)
 
 
 def any_size(group: object) -> object:
@@ -277,7 +288,7 @@ class Typed:
     # Whether the values become JSON, which has a form for all that Arrow refuses.
     is_json: bool
     nan_is_null: bool
-    # Whether the cells are parts of dicts or lists. Their NaN is a child of a union, because the field decides what it is.
+    # Whether the cells are parts of dicts or lists. Their NaN is set apart, because its field decides what it is.
     is_inner: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
@@ -292,7 +303,7 @@ class Typed:
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
             try:
-                return self._single(cells, nan_is_null=self.nan_is_null or float not in groups)
+                return self._single(cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups)
             except OverflowError:
                 pass
         rows: dict[object, list[int]] = {}
@@ -309,7 +320,8 @@ class Typed:
             rows.setdefault(kind, []).append(row)
         named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
         special = {name: rows.pop(kind) for name, kind in named if kind in rows}
-        may_be_text |= bool(rows.keys() & {object, "uint64"})
+        may_be_text |= object in rows or any(type(cells[row]) is int for row in rows.get("uint64", ()))
+        _merge_dicts(rows)
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
             return self._of_kind(next(iter(rows)), [None if row in nulls else it for row, it in enumerate(cells)])
@@ -340,7 +352,10 @@ class Typed:
         mask = pa.array([cell is None for cell in cells])
         inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
         if isinstance(kind, tuple) and kind[0] is dict:
-            parts = [inner.column([None if cell is None else cell[name] for cell in cells]) for name in kind[1:]]
+            absent = Absent()
+            parts = [
+                inner.column([None if cell is None else cell.get(name, absent) for cell in cells]) for name in kind[1:]
+            ]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
@@ -377,6 +392,22 @@ class Typed:
             # Otherwise the schema would allow no later value with more digits than the first ones have.
             return array.cast(pa.decimal128(38, array.type.scale))
         return array.cast(pa.large_string()) if array.type == pa.string() else array
+
+
+def _merge_dicts(rows: dict[object, list[int]]) -> None:
+    """Make one kind of very many kinds of dicts, if its absent cells cost less than an array for each name of each."""
+    kinds = [kind for kind in rows if isinstance(kind, tuple) and kind[0] is dict]
+    names = [*dict.fromkeys(chain.from_iterable(kinds))]
+    cells = len(names) * sum(len(rows[kind]) for kind in kinds)
+    if len(kinds) <= _CHILDREN or cells > _CELLS_PER_ARRAY * sum(map(len, kinds)):
+        return
+    order: graphlib.TopologicalSorter[object] = graphlib.TopologicalSorter()
+    for before, after in dict.fromkeys(chain.from_iterable(map(pairwise, kinds))):
+        order.add(after, before)
+    # Each dict keeps the order of its names, unless two of them contradict each other.
+    with suppress(graphlib.CycleError):
+        names = [*order.static_order()]
+    rows[(*names,)] = [row for kind in kinds for row in rows.pop(kind)]
 
 
 def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit, UnionFields};
 use serde_json::Value;
-use strandline_columns::types::{flat, item_of, retyped};
+use strandline_columns::types::{absent_id, flat, item_of, retyped};
 use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
 use crate::avro::write::{Warning, Write};
 use crate::decoded::VALUE;
-use crate::given::{ABSENT, NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
+use crate::given::{NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
 use crate::logical::Logical;
 use crate::texts::nanos;
 use crate::write_cells::{Entries, NOT_NULL, bytes_as_text, may_be_whole};
@@ -105,7 +105,7 @@ impl<'a> Compiler<'a> {
             (Kind::Bytes, ..) if is_text || is_binary => Write::Bytes,
             (Kind::Fixed(fixed), ..) if is_binary => Write::Fixed(fixed.size),
             (Kind::Enum(of_symbols), ..) if is_text => Write::Enum(of_symbols.symbols.clone()),
-            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields, all)?,
+            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields, all, false)?,
             (Kind::Array(items), ..) => {
                 let item = item_of(&column).ok_or_else(misfit)?;
                 let all = merged_part(all, None, item.data_type());
@@ -201,9 +201,22 @@ impl<'a> Compiler<'a> {
             }
         }
         let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
+        let choices =
+            || all.iter().map(|it| schema.kind(*it)).filter(|it| matches!(it, Kind::Record(_) | Kind::Map(_)));
+        let has_place = |column: &FieldRef| {
+            choices().any(|kind| match kind {
+                Kind::Record(record) => record.fields.iter().any(|field| field.name == *column.name()),
+                _ => true,
+            })
+        };
+        let has_choice = choices().count() > 1 && matches!(column, DataType::Struct(own) if own.iter().all(has_place));
         for (index, branch) in (0..).zip(all) {
             let mut compiler = Compiler { changes: Vec::new(), warning: self.warning.clone(), ..*self };
-            match compiler.compile(*branch, column, whole) {
+            let write = match (schema.kind(*branch), column) {
+                (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
+                _ => compiler.compile(*branch, column, whole),
+            };
+            match write {
                 Ok(write) if compiler.changes.is_empty() => fitting.push((index, write)),
                 Ok(_) if nearest.as_ref().is_none_or(|it| compiler.changes.len() < it.len()) => {
                     nearest = Some(compiler.changes)
@@ -239,11 +252,22 @@ impl<'a> Compiler<'a> {
         Ok(Some(Write::Union(null, fitting)))
     }
 
-    fn record(&mut self, record: &'a Record, columns: &Fields, all: &DataType) -> Result<Write, Misfit> {
+    /// With `has_choice`, a field that only some dicts have changes no record: these dicts may fit another branch.
+    fn record(
+        &mut self,
+        record: &'a Record,
+        columns: &Fields,
+        all: &DataType,
+        has_choice: bool,
+    ) -> Result<Write, Misfit> {
         let (schema, name) = (self.schema, &record.named.name);
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
         let (mut fields, whole) =
             (Vec::new(), |it: &FieldRef| retyped(it, merged_part(all, Some(it.name()), it.data_type())));
+        let only_absent = |column: &FieldRef| {
+            let id = absent_id(column.data_type()).filter(|_| has_choice)?;
+            Some(Write::Kinds(vec![(id, Ok(Write::Null))]))
+        };
         for field in &record.fields {
             let default = || {
                 let (value, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
@@ -271,7 +295,7 @@ impl<'a> Compiler<'a> {
                 self.changes.truncate(changes);
                 write = self.inner(field.schema, &DataType::Null, &DataType::Null);
             }
-            match write {
+            match write.or_else(|misfit| only_absent(column).ok_or(misfit)) {
                 Ok(write) => fields.push(Ok((field.name.clone(), index, write.or_else(column, default)))),
                 Err(Misfit::Type(problem)) => {
                     let reason = format!("field {:?} of {name}: {problem}", field.name);
@@ -281,6 +305,10 @@ impl<'a> Compiler<'a> {
             }
         }
         for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
+            if let Some(write) = only_absent(column) {
+                fields.push(Ok((column.name().clone(), by_name[column.name()], write)));
+                continue;
+            }
             let reason = format!("record {name} has no field {:?}", column.name());
             self.changes.push(Change { record: name.clone(), column: whole(column), is_new: true, reason });
         }
@@ -295,8 +323,8 @@ impl Write {
         match (&mut self, column.data_type()) {
             (Write::Float, _) if has_nan_as_null(column) => return or_else(f32::NAN.to_le_bytes().into(), self),
             (Write::Double, _) if has_nan_as_null(column) => return or_else(f64::NAN.to_le_bytes().into(), self),
-            (Write::Kinds(writes), DataType::Union(kinds, _)) => {
-                for ((_, write), _) in writes.iter_mut().zip(kinds.iter()).filter(|(_, (_, it))| it.name() == ABSENT) {
+            (Write::Kinds(writes), kind) => {
+                for (_, write) in writes.iter_mut().filter(|(id, _)| Some(*id) == absent_id(kind)) {
                     *write = default().map(|bytes| or_else(bytes, Write::Null)).map_err(|_| NOT_NULL.to_owned());
                 }
             }

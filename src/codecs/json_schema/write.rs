@@ -40,6 +40,7 @@ use crate::json_schema::inferred::{mark, widened};
 pub use crate::json_schema::scanned::Top;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, MAP, exact_name};
+use strandline_columns::MANY_FIELDS;
 use strandline_columns::encoder::JSON;
 use strandline_columns::types::flat;
 use strandline_json::raw;
@@ -158,6 +159,7 @@ fn described(column: &Field) -> Field {
     fn marked(field: &Field) -> Field {
         match field.data_type() {
             DataType::Utf8 => any(field),
+            DataType::Struct(fields) if fields.len() > MANY_FIELDS => any(field),
             DataType::Struct(fields) => {
                 field.clone().with_data_type(DataType::Struct(fields.iter().map(|it| marked(it)).collect()))
             }

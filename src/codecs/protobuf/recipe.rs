@@ -26,16 +26,14 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::Error;
 use crate::avro::recipe::record_name;
-use crate::given::{
-    ABSENT, NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_field, merged_part, written_as,
-};
+use crate::given::{NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_field, merged_part, written_as};
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, special};
 use crate::protobuf::write::{Put, Write, fits, message, put};
 use crate::write_cells::{Entries, widest};
 use crate::{WritesRows, check_registers};
-use strandline_columns::types::{flat, item_of};
+use strandline_columns::types::{absent_id, flat, item_of};
 
 /// Returns the schemas of a topic's newest records, each with the indexes of its message.
 pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
@@ -164,11 +162,7 @@ fn compile_message(
             let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
             null = put(number, &write, (&nan, 0), &mut bytes).ok().map(|()| bytes);
         }
-        let absent = match &kind {
-            DataType::Union(kinds, _) if !is_required(field) => kinds.iter().find(|(_, it)| it.name() == ABSENT),
-            _ => None,
-        };
-        let null = (null, absent.map(|(id, _)| id));
+        let null = (null, absent_id(&kind).filter(|_| !is_required(field)));
         puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, write });
     }
     Ok(puts)

@@ -154,3 +154,25 @@ def test_an_infinite_number_among_texts_is_not_lost(topic: Subject, form: str) -
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
 def test_nan_among_decimals_is_null(topic: Subject, form: str) -> None:
     assert send(topic, form, [Decimal("1.5"), Decimal("NaN"), pd.NA]) == [Decimal("1.5"), None, None]
+
+
+def test_nan_alone_widens_no_property(topic: Subject) -> None:
+    assert send(topic, "json-schema", [[0.5]], [math.nan]) == [[0.5], None]
+
+
+def test_thousands_of_rare_names_get_no_properties(topic: Subject) -> None:
+    assert send(topic, "json-schema", [{f"id{at}": 1} for at in range(2_001)])[0] == '{"id0":1}'
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_a_large_id_beside_a_float_keeps_its_digits(topic: Subject, form: str) -> None:
+    assert send(topic, form, [2**60 + 1, math.nan])[0] == str(2**60 + 1)
+
+
+def test_hashes_of_numpy_are_unsigned_integers(topic: Subject) -> None:
+    assert send(topic, "protobuf", [np.uint64(2**63), np.uint64(1)], [np.uint64(2)]) == [2**63, 1, 2]
+
+
+@both_formats
+def test_a_field_of_text_takes_arrays_beside_lists(topic: Subject, form: str) -> None:
+    assert send(topic, form, ["[]"], [np.ones(1), [0.5]]) == ["[]", "[1.0]", "[0.5]"]

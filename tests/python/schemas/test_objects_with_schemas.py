@@ -24,6 +24,7 @@ import pytest
 from google.protobuf import json_format
 
 import strandline as sl
+from strandline._sending.objects import Typed
 from support.random_json import plain
 from support.schemas import Subject, avro, logical, record, seeds
 
@@ -87,6 +88,35 @@ def test_dicts_are_written_as_by_google(topic: Subject, seed: int) -> None:
     again = sent(topic, "protobuf", scan.to_pandas(), scan.to_polars())
     read = [json_format.MessageToDict(message.FromString(value[1:])) for value in again]
     assert (read[60:], topic.latest()["version"]) == (read[:60] * 2, 1)
+
+
+FEATURES = {f"f{at}": [at, ...] for at in range(12)}
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_dicts_with_many_sets_of_names_share_their_arrays(topic: Subject, form: str) -> None:
+    cells = random_rows(0, FEATURES | {"note": ["a", None, ...]}, 300)
+    assert Typed(form == "json-schema", False).column(cells).type.num_fields == 13
+    rows = [{"x": cell} for cell in [{}, None, *cells]]
+    written = sent(topic, form, rows, *(rows[at : at + 50] for at in range(0, len(rows), 50)))
+    assert (written[: len(rows)], topic.latest()["version"]) == (written[len(rows) :], 1)
+    assert plain(topic.rows()) == plain(rows * 2)
+
+
+def test_a_field_that_no_record_of_a_union_has_makes_a_version(topic: Subject) -> None:
+    topic.register(EVENTS)
+    sent(topic, "avro", [{"item": 1}, {"item": 2, "further": 3}])
+    assert topic.latest()["version"] == 2
+
+
+def test_such_dicts_go_to_the_record_or_map_that_they_fit(topic: Subject) -> None:
+    shared = dict.fromkeys(FEATURES, ("long", -1))
+    events = [record("Placed", **shared, item="long", why=("long", 0)), record("Left", **shared, why="string")]
+    schema = record("Row", event=events, labels={"type": "map", "values": "long"})
+    topic.register(schema)
+    own = itertools.cycle([{"item": 1}, {"why": "late"}])
+    rows = [{"event": cell | next(own), "labels": cell} for cell in random_rows(0, FEATURES, 300)]
+    assert (sent(topic, "avro", rows), topic.latest()["version"]) == ([avro(schema, row) for row in rows], 1)
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
@@ -177,6 +207,7 @@ def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject,
         ([NOON, math.nan], False, "json", '"2025-01-01T12:00:00.500000"'),
         ([NOON, pd.NaT], False, "json", '"2025-01-01T12:00:00.500"'),
         ([{"at": pd.Timestamp(1)}], True, "json", '{"at":"1970-01-01T00:00:00.000000001"}'),
+        ([np.ma.array([1, 2], mask=[0, 1])], False, "json", "[1,null]"),
         ([NOON, pd.Timestamp(1)], False, "avro", '"2025-01-01T12:00:00.500"'),
     ],
 )
