@@ -407,7 +407,7 @@ def _merge_dicts(rows: dict[object, list[int]]) -> None:
     # Each dict keeps the order of its names, unless two of them contradict each other.
     with suppress(graphlib.CycleError):
         names = [*order.static_order()]
-    rows[(*names,)] = [row for kind in kinds for row in rows.pop(kind)]
+    rows[tuple(names)] = [row for kind in kinds for row in rows.pop(kind)]
 
 
 def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
