@@ -13,27 +13,32 @@
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Value, json};
+use strandline_columns::MANY_FIELDS;
 use strandline_registry::json::Node;
 
 use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 
-/// The keyword that marks such a property.
+/// The keyword that marks such a property. Its value is the number of versions that have widened it.
 const INFERRED: &str = "strandline.inferred";
-/// The names of an object that grows beyond this many are data, such as ids. Otherwise each table would need a version.
-const MAX_PROPERTIES: usize = 256;
+/// After this many a property allows all values. Otherwise names that are data, such as ids, would make versions without end.
+const MAX_VERSIONS: u64 = 256;
 
 /// Returns a marked property that also allows the values of a column; `None` if it stays as it is.
 pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
-    let mut wider = (property[INFERRED] == true).then(|| either(property.clone(), &of_kinds(column)))?;
-    mark(&mut wider);
-    (wider != *property).then_some(wider)
+    let versions = property[INFERRED].as_u64()?;
+    let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;
+    if versions >= MAX_VERSIONS {
+        return Some(json!({}));
+    }
+    mark(&mut wider, versions + 1);
+    Some(wider)
 }
 
 /// Marks a property, unless it allows all values.
-pub(super) fn mark(property: &mut Value) {
+pub(super) fn mark(property: &mut Value, versions: u64) {
     if property.get("type").is_some() {
-        property[INFERRED] = true.into();
+        property[INFERRED] = versions.into();
     }
 }
 
@@ -77,7 +82,7 @@ fn either(mut known: Value, made: &Value) -> Value {
         _ => {
             for (name, own) in made["properties"].as_object().into_iter().flatten() {
                 let all = known["properties"].as_object_mut();
-                let Some(all) = all.filter(|all| all.len() < MAX_PROPERTIES || all.contains_key(name)) else {
+                let Some(all) = all.filter(|all| all.len() < MANY_FIELDS || all.contains_key(name)) else {
                     return json!({});
                 };
                 widen(all.entry(name).or_insert(json!({"type": "null"})), own);

@@ -105,7 +105,9 @@ pub async fn framing(
         _ => object(described.iter()),
     };
     for column in columns.iter().filter(|column| is_inferred(column)) {
-        made.get_mut("properties").and_then(|all| all.get_mut(column.name())).into_iter().for_each(mark);
+        if let Some(property) = made.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
+            mark(property, 0);
+        }
     }
     let mut made = made.as_object().cloned().unwrap_or_default();
     made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());

@@ -17,6 +17,7 @@ import pandas as pd
 import polars as pl
 import pytest
 
+from support.random_json import plain
 from support.schemas import Subject
 
 ID, DAY = uuid.UUID(int=255), dt.date(2025, 1, 1)
@@ -73,9 +74,19 @@ def test_an_interval_does_not_make_text_of_earlier_durations(topic: Subject) -> 
 
 
 def test_ids_as_names_do_not_make_a_version_for_each_table(topic: Subject) -> None:
-    cells = [{f"id{turn}_{at}": at for at in range(600)} for turn in range(4)]
-    texts = send(topic, "json-schema", *([cell] for cell in cells))
-    assert ([*map(json.loads, texts)], topic.latest()["version"]) == (cells, 2)
+    send(topic, "json-schema", [{"id0": 0}])
+    schema = json.loads(topic.latest()["schema"])
+    schema["properties"]["x"]["strandline.inferred"] = 255
+    topic.register(schema, "JSON")
+    cells = [{f"id{at}": at} for at in range(5)]
+    texts = send(topic, "json-schema", *([cell] for cell in cells[1:]))
+    assert ([*map(json.loads, texts)], topic.latest()["version"]) == (cells, 4)
+
+
+def test_hundreds_of_optional_names_keep_their_types(topic: Subject) -> None:
+    cells = [{f"p{at}": at} for at in range(300)]
+    read = send(topic, "json-schema", cells, cells, [{"further": 1}])
+    assert (plain(read), topic.latest()["version"]) == ([*cells, *cells, {"further": 1}], 2)
 
 
 def test_a_declared_property_is_not_widened(topic: Subject) -> None:
