@@ -35,6 +35,8 @@ fn run(test: impl Future<Output = ()>) {
 
 async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
     let mut settings = BrokerSettings::new().with_file_system(fs).without_sync();
+    // Each copy has these partitions, and 50 of them take seconds without optimization.
+    settings.set("transaction.state.log.num.partitions", "3");
     if brokers == 1 {
         settings.set("log.dirs", "/data");
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
