@@ -241,7 +241,7 @@ fn repeated_resources_are_answered_once() {
 fn parallel_decompression_bombs_stay_within_the_memory_limit() {
     alone("hostile_frames::parallel_decompression_bombs_stay_within_the_memory_limit", || {
         const BOMBS: usize = 6;
-        const SIZE: usize = 100 << 20;
+        const SIZE: usize = 200 << 20;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(BOMBS).enable_all().build().unwrap();
         let broker = start(&runtime);
         let options = BatchOptions { compression: Compression::new(Codec::Zstd), ..Default::default() };

@@ -15,8 +15,8 @@ use strandline_protocol::messages::produce::{
 use strandline_protocol::{ErrorCode, Records, Request, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
-/// No response takes this long, even on a busy machine. A test that waits for one fails instead of hanging.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// No response takes this long. A test that waits for one fails instead of hanging.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A connection to a broker.
 pub(crate) struct Wire {
