@@ -212,6 +212,11 @@ def _is_name(key: object) -> bool:
     return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
 
 
+def _doubled_names(names: Sequence[object]) -> set[str]:
+    """Return the names that occur both as text and as bytes. A struct would have each of them twice."""
+    return {name.decode() for name in names if isinstance(name, bytes)}.intersection(names)
+
+
 def has_inexact_integers(cells: Sequence[Any]) -> bool:
     """Return whether floats are beside integers that a float may round."""
     return groups_of(cells) == {int, float} and any(_group(cell) is int and abs(int(cell)) > 2**53 for cell in cells)
@@ -352,6 +357,8 @@ class Typed:
         mask = pa.array([cell is None for cell in cells])
         inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
         if isinstance(kind, tuple) and kind[0] is dict:
+            for name in _doubled_names(kind):
+                raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")
             absent = Absent()
             parts = [
                 inner.column([None if cell is None else cell.get(name, absent) for cell in cells]) for name in kind[1:]
@@ -399,7 +406,7 @@ def _merge_dicts(rows: dict[object, list[int]]) -> None:
     kinds = [kind for kind in rows if isinstance(kind, tuple) and kind[0] is dict]
     names = [*dict.fromkeys(chain.from_iterable(kinds))]
     cells = len(names) * sum(len(rows[kind]) for kind in kinds)
-    if len(kinds) <= _CHILDREN or cells > _CELLS_PER_ARRAY * sum(map(len, kinds)):
+    if len(kinds) <= _CHILDREN or _doubled_names(names) or cells > _CELLS_PER_ARRAY * sum(map(len, kinds)):
         return
     order: graphlib.TopologicalSorter[object] = graphlib.TopologicalSorter()
     for before, after in dict.fromkeys(chain.from_iterable(map(pairwise, kinds))):

@@ -187,3 +187,16 @@ def test_hashes_of_numpy_are_unsigned_integers(topic: Subject) -> None:
 @both_formats
 def test_a_field_of_text_takes_arrays_beside_lists(topic: Subject, form: str) -> None:
     assert send(topic, form, ["[]"], [np.ones(1), [0.5]]) == ["[]", "[1.0]", "[0.5]"]
+
+
+@both_formats
+def test_a_name_as_bytes_in_some_dicts_and_as_text_in_others_keeps_its_values(topic: Subject, form: str) -> None:
+    cells = [{f"f{at}": row for at in range(7) if row >> at & 1} for row in range(1, 128)]
+    of_bytes = [{name.encode(): part for name, part in cell.items()} for cell in cells]
+    assert plain(send(topic, form, cells, cells + of_bytes)) == cells * 3
+
+
+@both_formats
+def test_a_dict_with_one_name_as_bytes_and_as_text_is_refused(topic: Subject, form: str) -> None:
+    with pytest.raises(ValueError, match="'id' both as text and as bytes"):
+        send(topic, form, [{"id": 0}], [{"id": 1, b"id": 2}])
