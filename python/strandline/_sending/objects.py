@@ -15,7 +15,7 @@ import math
 import numbers
 import operator
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from itertools import chain, pairwise
@@ -35,8 +35,8 @@ _GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearr
 NUMBERS = frozenset([int, float, "float32", "float16"])
 # A union has at most 128 children.
 _CHILDREN = 100
-# An array takes about as long to make as this many cells.
-_CELLS_PER_ARRAY = 30
+# An array takes over 50 µs to make and to write. An absent cell takes about 0.1 µs, and five bytes.
+_CELLS_PER_ARRAY = 400
 
 
 class Absent:
@@ -359,10 +359,7 @@ class Typed:
         if isinstance(kind, tuple) and kind[0] is dict:
             for name in _doubled_names(kind):
                 raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")
-            absent = Absent()
-            parts = [
-                inner.column([None if cell is None else cell.get(name, absent) for cell in cells]) for name in kind[1:]
-            ]
+            parts = [*inner._fields(kind[1:], cells)]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
@@ -385,6 +382,25 @@ class Typed:
         else:
             items = inner.column([item for cell in present for item in cell])
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
+
+    def _fields(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
+        """Convert the cells of each name. One absent cell is converted for all the dicts that lack it."""
+        import pyarrow as pa
+
+        places: dict[object, list[int]] = {name: [] for name in names}
+        for row, cell in enumerate(dicts):
+            for name in cell or ():
+                places[name].append(row)
+        count = sum(cell is not None for cell in dicts)
+        for name, rows in places.items():
+            if len(rows) == count:
+                yield self.column([None if cell is None else cell[name] for cell in dicts])
+                continue
+            indexes = memoryview(bytearray(4 * len(dicts))).cast("i")
+            for index, row in enumerate(rows, 1):
+                indexes[row] = index
+            short = self.column([Absent(), *(dicts[row][name] for row in rows)])
+            yield short.take(pa.Array.from_buffers(pa.int32(), len(dicts), [None, pa.py_buffer(indexes)]))
 
     def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
         import pyarrow as pa
