@@ -104,7 +104,11 @@ class _Columns:
                 is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_size))
                 column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
             except (pa.ArrowException, TypeError, ValueError) as error:
-                raise ValueError(f"column {name!r}: {error}") from error
+                if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
+                    raise ValueError(f"column {name!r}: {error}") from error
+                found = f"column {name!r} is sent as JSON, because UTF-8 lacks {error.object[error.start]!r}"
+                warnings.warn(f"{found}: remove this half of a character to keep its type", stacklevel=5)
+                return pa.array(self.texts(cells, name), pa.large_string())
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
             self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
             return column

@@ -89,6 +89,20 @@ def test_hundreds_of_optional_names_keep_their_types(topic: Subject) -> None:
     assert (plain(read), topic.latest()["version"]) == ([*cells, *cells, {"further": 1}], 2)
 
 
+@both_formats
+def test_sparse_names_keep_their_rows_beside_gaps(topic: Subject, form: str) -> None:
+    kinds = [lambda at: at, lambda at: at + 0.5, str, lambda at: {"in": at}]
+    cells = [{"id": at, f"p{at % 200}": kinds[at % 4](at)} if at % 7 else None for at in range(1, 600)]
+    assert plain(send(topic, form, cells)) == cells
+
+
+@both_formats
+def test_half_a_character_within_dicts_is_kept_as_json(topic: Subject, form: str) -> None:
+    cells = [{"note": "cut \ud83d"}, {"note": "whole"}]
+    with pytest.warns(UserWarning, match="column 'x' is sent as JSON, because UTF-8 lacks"):
+        assert [*map(json.loads, send(topic, form, cells))] == cells
+
+
 def test_a_declared_property_is_not_widened(topic: Subject) -> None:
     send(topic, "json-schema", pl.Series([{"price": 5}]))
     report = topic.producer.send_table(topic.topic, [{"x": {"price": 5.5}}], value_format="json-schema")
