@@ -12,7 +12,7 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::io::{Read, Write};
+use std::io::{Cursor, Read, Write};
 use std::str::FromStr;
 
 use flate2::bufread::MultiGzDecoder;
@@ -256,12 +256,18 @@ fn compress_zstd(level: i32, input: &[u8], out: &mut Vec<u8>) -> Result<(), Comp
             Some((kept_level, compressor)) if *kept_level == level => compressor,
             _ => &mut kept.insert((level, zstd::bulk::Compressor::new(level).map_err(malformed)?)).1,
         };
-        let start = out.len();
-        out.resize(start + zstd::zstd_safe::compress_bound(input.len()), 0);
-        let written = compressor.compress_to_buffer(input, &mut out[start..]).map_err(malformed)?;
-        out.truncate(start + written);
-        Ok(())
+        let capacity = zstd::zstd_safe::compress_bound(input.len());
+        compressor.compress_to_buffer(input, &mut spare(out, capacity)).map(drop).map_err(malformed)
     })
+}
+
+/// Returns at least `capacity` bytes at the end of `out` for zstd to write to, without filling them first.
+fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
+    out.reserve(capacity);
+    let end = out.len() as u64;
+    let mut spare = Cursor::new(out);
+    spare.set_position(end);
+    spare
 }
 
 /// Decompresses at once into a buffer that grows until it is large enough. Unlike a stream, this needs no window, whose
@@ -283,14 +289,10 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
         let blocks = (input.len() / LEAST_ZSTD_BLOCK + 1).saturating_mul(MAX_OF_ZSTD_BLOCK);
         let most = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
         let mut capacity = input.len().saturating_mul(8).max(LEAST).min(most);
-        let start = out.len();
         loop {
-            out.resize(start + capacity, 0);
-            match decompressor.decompress_to_buffer(input, &mut out[start..]) {
-                Ok(written) => {
-                    out.truncate(start + written);
-                    return Ok(());
-                }
+            match decompressor.decompress_to_buffer(input, &mut spare(out, capacity)) {
+                Ok(written) if written > limit => return Err(CompressionError::TooLarge { limit }),
+                Ok(_) => return Ok(()),
                 Err(error) if is_too_small(&error) && capacity < most => {
                     capacity = capacity.saturating_mul(8).max(LEAST).min(most);
                 }
