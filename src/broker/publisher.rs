@@ -5,7 +5,7 @@
 //! module performs the work that follows from it. The author of a change waits until this broker has done that work
 //! ([`ClusterMetadata::published`]).
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -35,7 +35,7 @@ struct Touched {
     topics: BTreeSet<Uuid>,
     /// By topic and index.
     partitions: BTreeSet<(Uuid, i32)>,
-    removed: Vec<Uuid>,
+    removed: BTreeSet<Uuid>,
     configs: BTreeSet<(i8, String)>,
     brokers: bool,
     features: bool,
@@ -56,7 +56,7 @@ impl Touched {
                 MetadataRecord::PartitionChange(change) => {
                     touched.partitions.insert((change.topic_id, change.partition_id));
                 }
-                MetadataRecord::RemoveTopic(topic) => touched.removed.push(topic.topic_id),
+                MetadataRecord::RemoveTopic(topic) => drop(touched.removed.insert(topic.topic_id)),
                 MetadataRecord::Config(config) => {
                     touched.configs.insert((config.resource_type, config.resource_name.to_string()));
                 }
@@ -85,7 +85,7 @@ impl Touched {
 }
 
 /// The topics that were carried out so far. A record that deletes a topic does not contain its name.
-type Known = HashMap<Uuid, (String, usize)>;
+type Known = BTreeMap<Uuid, (String, usize)>;
 
 /// Carries out the changes on this broker.
 pub(super) struct Publisher {
@@ -172,16 +172,15 @@ impl Publisher {
             }
         };
         let may_be_from_a_client = touched.may_be_from_a_client();
-        for id in touched.removed {
-            if let Some((name, partitions)) = known.remove(&id) {
-                self.topic_removed(&name, id, partitions).await;
-            }
+        self.partitions.until_opened().await;
+        if !touched.removed.is_empty() {
+            self.topics_removed(touched.removed, known).await;
         }
         self.metadata.read(|image| touched.topics.iter().for_each(|id| know(image, *id, known)));
         self.publish_partitions(touched.partitions).await;
         for (kind, name) in touched.configs {
             if let Some(kind) = ResourceType::from_code(kind) {
-                self.configs_changed(kind, &name);
+                self.configs_changed(kind, &name).await;
             }
         }
         if touched.brokers {
@@ -199,20 +198,18 @@ impl Publisher {
 
     /// Carries out the whole image: at the start, and after a snapshot replaced the image.
     async fn publish_all(&self, known: &mut Known) {
+        self.partitions.until_opened().await;
+        let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
         let (gone, partitions) = self.metadata.read(|image| {
-            let gone: Vec<Uuid> = known.keys().filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
+            let gone = known.keys().chain(&opened).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
             image.topics().for_each(|topic| know(image, topic.id, known));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
             (gone, all.collect())
         });
-        for id in gone {
-            if let Some((name, partitions)) = known.remove(&id) {
-                self.topic_removed(&name, id, partitions).await;
-            }
-        }
+        self.topics_removed(gone, known).await;
         self.publish_partitions(partitions).await;
-        self.configs_changed(ResourceType::Broker, "");
+        self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
     }
@@ -264,6 +261,19 @@ impl Publisher {
         }
     }
 
+    /// Cleans up after deleted topics. Requests read the image ahead of this task, so they may have opened partitions
+    /// that it never knew.
+    async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut Known) {
+        let mut gone: Known = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
+        for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
+            let (_, count) = gone.entry(open.topic_id()).or_insert_with(|| (open.id().topic.clone(), 0));
+            *count = (*count).max(usize::try_from(open.id().partition + 1).unwrap_or(0));
+        }
+        for (id, (name, partitions)) in gone {
+            self.topic_removed(&name, id, partitions).await;
+        }
+    }
+
     /// Cleans up after a deleted topic on this broker: removes its committed offsets, its open partitions and its
     /// files.
     async fn topic_removed(&self, name: &str, id: Uuid, partitions: usize) {
@@ -286,7 +296,7 @@ impl Publisher {
     }
 
     /// Applies changed configs to the open partitions, or to the coordinators of groups.
-    fn configs_changed(&self, kind: ResourceType, name: &str) {
+    async fn configs_changed(&self, kind: ResourceType, name: &str) {
         let partitions = match kind {
             ResourceType::Topic => self.partitions.replicas.open_of(name),
             ResourceType::Broker => {
@@ -304,6 +314,7 @@ impl Publisher {
                 self.node.values.send_replace(Arc::new(values));
                 self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
                 self.coordinators.group_configs_changed();
+                self.partitions.until_opened().await;
                 self.partitions.replicas.all_open()
             }
             ResourceType::Group => return self.coordinators.group_configs_changed(),

@@ -164,7 +164,7 @@ impl ReplicaManager {
                     self.cleaner.at_rest.lock().insert(id.clone());
                     continue;
                 }
-                if let Some(Err(error)) = self.open_as(id, &spec) {
+                if let Some(Err(error)) = self.open_in_background(id, &spec) {
                     tracing::error!(partition = %id, %error, "could not open the log of a partition");
                     self.cleaner.at_rest.lock().insert(id.clone());
                 }

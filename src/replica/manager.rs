@@ -1,8 +1,6 @@
 //! All partitions of a broker, opened on first use.
 //!
-//! A partition that was never used costs nothing: no file, no lock, no entry. Opening one reads from disk, and after an
-//! unclean shutdown it recovers the log. So it runs outside the async workers, and other requests for the same
-//! partition wait for it.
+//! A partition that was never used costs nothing: no file, no lock, no entry.
 //!
 //! A shutdown is only marked as clean if no log can still be damaged from an earlier unclean shutdown. For that, every
 //! partition with a folder must have been opened, and so recovered, since then ([`ReplicaManager::recover_all`] does
@@ -20,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_log::checkpoint::{self, Offsets};
-use strandline_log::{Log, LogConfig, LogDir, LogStart, StorageError};
+use strandline_log::{LogConfig, LogDir, StorageError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metrics::Metrics;
 
@@ -28,8 +26,9 @@ use super::Partition;
 use super::cleaner::Cleaner;
 use super::fetcher::Fetchers;
 use super::log_ends;
+use super::opening::Openings;
 use super::shared_state::{Cutting, SharedState};
-use super::strays::{Unidentified, adopt, set_aside};
+use super::strays::set_aside;
 use super::throttle::Throttled;
 use super::trash::Trash;
 
@@ -64,16 +63,13 @@ pub struct PartitionSpec {
 /// volume.
 const MAX_SYNCED_ALONE: usize = 32;
 
-/// A partition that is being opened.
-type Slot = Arc<Mutex<Option<Arc<Partition>>>>;
-
 /// All partitions of a broker.
 #[derive(Debug)]
 pub struct ReplicaManager {
     pub(super) dir: Arc<LogDir>,
     pub(super) clock: SharedClock,
     pub(super) open: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
-    opening: Mutex<HashMap<TopicPartition, Slot>>,
+    pub(super) openings: Openings,
     /// The partitions that have a folder and are not open yet.
     pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
@@ -155,7 +151,7 @@ impl ReplicaManager {
             dir,
             clock,
             open: RwLock::default(),
-            opening: Mutex::default(),
+            openings: Openings::default(),
             closed: Mutex::new(closed),
             kept,
             trash: Trash::default(),
@@ -222,118 +218,6 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns a partition, and opens it if necessary. Blocks on disk I/O, so call it on a blocking thread.
-    pub fn open_blocking(&self, spec: PartitionSpec) -> Result<Arc<Partition>, StorageError> {
-        self.open_behind(spec, None)
-    }
-
-    /// As [`ReplicaManager::open_blocking`]. If the partition has no folder yet, its log begins at `start`.
-    pub fn open_behind(&self, spec: PartitionSpec, start: Option<&LogStart>) -> Result<Arc<Partition>, StorageError> {
-        let shared = self.opening.lock().entry(spec.id.clone()).or_default().clone();
-        let mut slot = shared.lock();
-        if let Some(partition) = slot.as_ref() {
-            return Ok(partition.clone());
-        }
-        if let Some(partition) = self.get(&spec.id.topic, spec.id.partition) {
-            let mut opening = self.opening.lock();
-            if opening.get(&spec.id).is_some_and(|known| Arc::ptr_eq(known, &shared)) {
-                opening.remove(&spec.id);
-            }
-            return Ok(partition);
-        }
-        let id = spec.id.clone();
-        let opened = self.open_log(&spec, start).map(|log| {
-            let high_watermark = self.kept.lock().high_watermarks.get(&id).copied().unwrap_or(0);
-            // What the object store has is committed.
-            let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
-            let (shared_state, now) = (self.shared_state.clone(), self.clock.monotonic());
-            Arc::new(Partition::new(&spec, log, high_watermark, shared_state, now))
-        });
-        if let Ok(partition) = &opened {
-            *slot = Some(partition.clone());
-            self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
-            self.closed.lock().remove(&id);
-            self.short_logs.lock().remove(&id);
-            self.open_failures.lock().remove(&id);
-        }
-        self.opening.lock().remove(&id);
-        opened
-    }
-
-    /// Opens a partition with the state from `spec`, then applies the state that it has afterwards. Returns `None` if
-    /// this broker has no replica of it, or must not open it yet.
-    pub(super) fn open_as(
-        &self,
-        id: &TopicPartition,
-        spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
-    ) -> Option<Result<Arc<Partition>, StorageError>> {
-        let ours = |spec: &PartitionSpec| spec.replicas.contains(&spec.local) && !self.defers(spec);
-        let opened = self.open_blocking(spec(id).filter(ours)?);
-        if let (Ok(partition), Some(newer)) = (&opened, spec(id)) {
-            partition.apply(&newer, self.clock.monotonic());
-        }
-        Some(opened)
-    }
-
-    fn open_log(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Log, StorageError> {
-        let now = self.clock.now();
-        let mut is_new = !self.closed.lock().contains(&spec.id);
-        let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
-        let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
-        self.unidentified.lock().remove(&spec.id);
-        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(Unidentified::SetAside) {
-            // The topic was deleted and created again while this broker was offline, or may have been.
-            set_aside(&self.dir, &spec.id)?;
-            self.closed.lock().remove(&spec.id);
-            is_new = true;
-        }
-        if is_new {
-            // The checkpoints may still have a deleted partition of this name, if the disk was full then.
-            self.forget(&BTreeSet::from([spec.id.clone()]))?;
-            let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
-            if let Some(start) = start {
-                let (partition, offset) = (&spec.id, start.offset);
-                tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
-                log.begin_behind(start, now)?;
-            }
-            return Ok(log);
-        }
-        // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
-        let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
-        let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
-        let (log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
-        if let Some(offset) = report.truncated_at {
-            let bytes = report.dropped_bytes;
-            tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");
-        }
-        for note in &report.notes {
-            tracing::warn!(partition = %spec.id, "{note}");
-        }
-        if unidentified == Some(Unidentified::Adopt) {
-            adopt(&log, spec);
-        } else if unidentified == Some(Unidentified::Wait) {
-            self.unidentified.lock().insert(spec.id.clone());
-        }
-        Ok(log)
-    }
-
-    /// Opens all partitions that have a folder, if the last shutdown was not clean. `spec` returns the state of each.
-    pub fn recover_all(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        if !self.dir.was_clean() {
-            self.open_stored(spec);
-        }
-    }
-
-    /// Opens all partitions that have a folder.
-    pub fn open_stored(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
-        for partition in closed {
-            if let Some(Err(error)) = self.open_as(&partition, &spec) {
-                self.log_open_failure(&partition, &error.to_string());
-            }
-        }
-    }
-
     /// Returns all open partitions.
     pub fn all_open(&self) -> Vec<Arc<Partition>> {
         self.open.read().values().flat_map(|partitions| partitions.values().cloned()).collect()
@@ -379,7 +263,7 @@ impl ReplicaManager {
 
     /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would count as synced, or as
     /// compacted, up to the old offsets.
-    fn forget(&self, removed: &BTreeSet<TopicPartition>) -> Result<(), StorageError> {
+    pub(super) fn forget(&self, removed: &BTreeSet<TopicPartition>) -> Result<(), StorageError> {
         let mut kept = self.kept.lock();
         for (name, offsets) in kept.all() {
             if removed.iter().any(|id| offsets.contains_key(id)) {
@@ -643,7 +527,7 @@ mod tests {
         let manager = start(&Arc::new(MemoryFs::new()));
         manager.open_blocking(spec()).unwrap();
         manager.remove(vec![spec()]).unwrap();
-        assert!(manager.open.read().is_empty() && manager.opening.lock().is_empty());
+        assert!(manager.open.read().is_empty() && manager.being_opened().is_empty());
     }
 
     #[test]

@@ -26,6 +26,7 @@ mod limits;
 mod listeners;
 mod metrics;
 mod nodes;
+mod opening;
 mod protocol_second_opinion;
 mod quorum;
 mod quotas;

@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::tiered::RemoteSegments;
 
 /// The partitions of which this broker has a replica.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Partitions {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
@@ -40,7 +40,11 @@ impl Partitions {
     /// Fails with UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER if this broker does not hold it, or
     /// KAFKA_STORAGE_ERROR if its log cannot be opened.
     pub(super) async fn find(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
-        if let Some(partition) = self.replicas.get(topic, index) {
+        for _ in 0..2 {
+            let partition = match self.replicas.get(topic, index) {
+                Some(partition) => partition,
+                None => self.open(topic, index).await?,
+            };
             let is_current = |image: &Image| image.topic(topic).is_none_or(|known| known.id == partition.topic_id());
             if self.metadata.read(is_current) {
                 return self.filled(partition).await;
@@ -48,26 +52,41 @@ impl Partitions {
             // This partition belongs to a deleted topic with the same name, and is about to be removed.
             self.metadata.published().await;
         }
+        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+
+    /// Opens a partition. The work goes on if the caller stops waiting, so nothing may be left to do after it.
+    async fn open(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let spec = self.metadata.read(|image| self.spec(image, topic, index));
         let spec = spec.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         if !spec.replicas.contains(&self.node.id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let start = self.start_of(&spec).await?;
-        let (id, replicas) = (spec.id.clone(), self.replicas.clone());
-        match self.node.shutdown.blocking(move || replicas.open_behind(spec, start.as_ref())).await {
-            Some(Ok(partition)) => {
-                // The partition was not open yet, so it missed the metadata changes since `spec` was read.
-                if let Some(spec) = self.metadata.read(|image| self.spec(image, topic, index)) {
-                    partition.apply(&spec, self.node.clock.monotonic());
-                }
-                self.filled(partition).await
-            }
-            failed => {
-                let error = failed.and_then(Result::err).map_or("the broker is stopping".to_owned(), |e| e.to_string());
-                self.replicas.log_open_failure(&id, &error);
-                Err(ErrorCode::KAFKA_STORAGE_ERROR)
-            }
+        let (id, partitions) = (spec.id.clone(), self.clone());
+        let opening = self.node.shutdown.blocking(move || {
+            let current = || {
+                let current = partitions.metadata.read(|image| partitions.spec(image, &spec.id.topic, index));
+                current.filter(|current| current.topic_id == spec.topic_id)
+            };
+            partitions.replicas.open_current(&spec.id, current, start.as_ref())
+        });
+        let error = match opening.await {
+            Some(Some(Ok(partition))) => return Ok(partition),
+            // The replica was deleted or moved away in the meantime.
+            Some(None) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            Some(Some(Err(error))) => error.to_string(),
+            None => "the broker is stopping".to_owned(),
+        };
+        self.replicas.log_open_failure(&id, &error);
+        Err(ErrorCode::KAFKA_STORAGE_ERROR)
+    }
+
+    /// Waits for the partitions that are being opened, because they may have read their state before the last change.
+    pub(super) async fn until_opened(&self) {
+        let (begun, replicas) = (self.replicas.being_opened(), self.replicas.clone());
+        if !begun.is_empty() {
+            self.node.shutdown.blocking(move || replicas.until_opened(&begun)).await;
         }
     }
 

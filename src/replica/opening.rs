@@ -1,0 +1,165 @@
+//! Opens the logs of partitions.
+//!
+//! Opening a log reads from disk, and after an unclean shutdown it recovers the log. So it runs outside the async
+//! workers, and other requests for the same partition wait for it.
+//!
+//! Changes of the metadata only reach open partitions. None is missed, because an opening is listed before it reads the
+//! partition's state, and a change is carried out after the listed openings ([`ReplicaManager::until_opened`]).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex};
+use strandline_common::ids::TopicPartition;
+use strandline_log::{Log, LogDir, LogStart, StorageError};
+
+use super::strays::{Unidentified, adopt, set_aside};
+use super::{Partition, PartitionSpec, ReplicaManager};
+
+/// The partitions that are being opened.
+#[derive(Debug, Default)]
+pub(super) struct Openings {
+    begun: Mutex<BTreeSet<TopicPartition>>,
+    ended: Condvar,
+}
+
+/// The right to open a partition, which one thread has at a time.
+struct Claim<'a> {
+    openings: &'a Openings,
+    id: &'a TopicPartition,
+}
+
+impl Openings {
+    fn claim<'a>(&'a self, id: &'a TopicPartition) -> Claim<'a> {
+        let mut begun = self.begun.lock();
+        self.ended.wait_while(&mut begun, |begun| begun.contains(id));
+        begun.insert(id.clone());
+        Claim { openings: self, id }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.openings.begun.lock().remove(self.id);
+        self.openings.ended.notify_all();
+    }
+}
+
+impl ReplicaManager {
+    /// Returns the partitions that are being opened.
+    pub fn being_opened(&self) -> Vec<TopicPartition> {
+        self.openings.begun.lock().iter().cloned().collect()
+    }
+
+    /// Blocks until the current opening of each of these partitions has ended.
+    pub fn until_opened(&self, partitions: &[TopicPartition]) {
+        partitions.iter().for_each(|id| drop(self.openings.claim(id)));
+    }
+
+    /// Returns a partition, and opens it if necessary. Only the caller that carries out the changes of the metadata may
+    /// use this, because no change can overtake its `spec`. Blocks on disk I/O, so call it on a blocking thread.
+    pub fn open_blocking(&self, spec: PartitionSpec) -> Result<Arc<Partition>, StorageError> {
+        let _claim = self.openings.claim(&spec.id);
+        self.open_claimed(&spec, None)
+    }
+
+    /// As [`ReplicaManager::open_blocking`], for all other callers: `current` reads the state from the image. Returns
+    /// `None` if there is none, or this broker has no replica. A log without a folder begins at `start`.
+    pub fn open_current(
+        &self,
+        id: &TopicPartition,
+        current: impl FnOnce() -> Option<PartitionSpec>,
+        start: Option<&LogStart>,
+    ) -> Option<Result<Arc<Partition>, StorageError>> {
+        let _claim = self.openings.claim(id);
+        let spec = current().filter(|spec| spec.replicas.contains(&spec.local))?;
+        Some(self.open_claimed(&spec, start))
+    }
+
+    /// As [`ReplicaManager::open_current`], but leaves out a folder that an outdated image cannot judge.
+    pub(super) fn open_in_background(
+        &self,
+        id: &TopicPartition,
+        spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
+    ) -> Option<Result<Arc<Partition>, StorageError>> {
+        let is_due = |spec: &PartitionSpec| spec.replicas.contains(&spec.local) && !self.defers(spec);
+        self.open_current(id, || spec(id).filter(is_due), None)
+    }
+
+    fn open_claimed(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Arc<Partition>, StorageError> {
+        let id = &spec.id;
+        if let Some(partition) = self.get(&id.topic, id.partition) {
+            return Ok(partition);
+        }
+        let log = self.open_log(spec, start)?;
+        let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
+        // What the object store has is committed.
+        let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
+        let (shared_state, now) = (self.shared_state.clone(), self.clock.monotonic());
+        let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
+        self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
+        self.closed.lock().remove(id);
+        self.short_logs.lock().remove(id);
+        self.open_failures.lock().remove(id);
+        Ok(partition)
+    }
+
+    fn open_log(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Log, StorageError> {
+        let now = self.clock.now();
+        let mut is_new = !self.closed.lock().contains(&spec.id);
+        let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
+        let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
+        self.unidentified.lock().remove(&spec.id);
+        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(Unidentified::SetAside) {
+            // The topic was deleted and created again while this broker was offline, or may have been.
+            set_aside(&self.dir, &spec.id)?;
+            self.closed.lock().remove(&spec.id);
+            is_new = true;
+        }
+        if is_new {
+            // The checkpoints may still have a deleted partition of this name, if the disk was full then.
+            self.forget(&BTreeSet::from([spec.id.clone()]))?;
+            let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
+            if let Some(start) = start {
+                let (partition, offset) = (&spec.id, start.offset);
+                tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
+                log.begin_behind(start, now)?;
+            }
+            return Ok(log);
+        }
+        // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
+        let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
+        let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
+        let (log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
+        if let Some(offset) = report.truncated_at {
+            let bytes = report.dropped_bytes;
+            tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");
+        }
+        for note in &report.notes {
+            tracing::warn!(partition = %spec.id, "{note}");
+        }
+        if unidentified == Some(Unidentified::Adopt) {
+            adopt(&log, spec);
+        } else if unidentified == Some(Unidentified::Wait) {
+            self.unidentified.lock().insert(spec.id.clone());
+        }
+        Ok(log)
+    }
+
+    /// Opens all partitions that have a folder, if the last shutdown was not clean. `spec` returns the state of each.
+    pub fn recover_all(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
+        if !self.dir.was_clean() {
+            self.open_stored(spec);
+        }
+    }
+
+    /// Opens all partitions that have a folder.
+    pub fn open_stored(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
+        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        for partition in closed {
+            if let Some(Err(error)) = self.open_in_background(&partition, &spec) {
+                self.log_open_failure(&partition, &error.to_string());
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! A partition misses no change of the metadata that arrives while its log is being opened.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, mpsc};
+
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::ids::Uuid;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::{Entry, File, FileLock, FileSystem, OpenMode, Stat, Volume};
+use strandline_metadata::records::{
+    ConfigRecord, PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord,
+};
+use strandline_metadata::{MetadataRecord, ResourceType};
+use tokio::sync::oneshot;
+
+const OLD: Uuid = Uuid([7; 16]);
+const NEW: Uuid = Uuid([8; 16]);
+
+/// A disk that holds up the first creation of the folder `tide-0`: it reports the call, and waits for the release.
+#[derive(Debug)]
+struct HeldFs {
+    under: MemoryFs,
+    hold: Mutex<Option<(oneshot::Sender<()>, mpsc::Receiver<()>)>>,
+}
+
+macro_rules! unchanged {
+    ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
+        $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> { self.under.$name($($argument),*) })*
+    };
+}
+
+impl FileSystem for HeldFs {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let hold = self.hold.lock().unwrap().take_if(|_| dir.ends_with("tide-0"));
+        if let Some((reached, released)) = hold {
+            reached.send(()).unwrap();
+            released.recv().unwrap();
+        }
+        self.under.create_dir_all(dir)
+    }
+
+    unchanged! {
+        open(path: &Path, mode: OpenMode) -> Arc<dyn File>;
+        list(dir: &Path) -> Vec<Entry>;
+        stat(path: &Path) -> Option<Stat>;
+        rename(from: &Path, to: &Path) -> ();
+        reflink(file: &Path, name: &Path) -> ();
+        link(file: &Path, name: &Path) -> ();
+        remove_file(path: &Path) -> ();
+        remove_dir_all(dir: &Path) -> ();
+        sync_dir(dir: &Path) -> ();
+        volume(dir: &Path) -> Volume;
+        lock(path: &Path) -> Box<dyn FileLock>;
+        lock_holder(path: &Path) -> Option<String>;
+    }
+}
+
+/// A broker that is opening `tide-0` for a request whose client has left.
+struct Opening {
+    running: RunningBroker,
+    fs: MemoryFs,
+    release: mpsc::Sender<()>,
+}
+
+impl Opening {
+    async fn begin() -> Opening {
+        let ((reached, is_reached), (release, released), fs) = (oneshot::channel(), mpsc::channel(), MemoryFs::new());
+        let held = HeldFs { under: fs.clone(), hold: Mutex::new(Some((reached, released))) };
+        let mut settings = BrokerSettings::new().with_file_system(Arc::new(held));
+        settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
+        settings.set("log.dirs", "/data");
+        settings.set("node.id", "1");
+        let running = RunningBroker::start(settings).await.unwrap();
+        let opening = Opening { running, fs, release };
+        opening.change(creation("tide", OLD)).await;
+        opening.running.broker().published().await;
+        tokio::select! {
+            opened = opening.running.broker().open_partition("tide", 0) => panic!("the disk did not hold up {opened:?}"),
+            reached = is_reached => reached.unwrap(),
+        }
+        opening
+    }
+
+    /// Changes the image. The runtime has one thread, so the yield lets the broker begin to carry the change out.
+    async fn change(&self, records: Vec<MetadataRecord>) {
+        self.running.broker().controller().propose(|_| Ok(((), records))).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+
+    /// Lets the disk go on, and waits until the log is open and the changes are carried out.
+    async fn release(&self) {
+        self.release.send(()).unwrap();
+        self.running.broker().published().await;
+    }
+}
+
+/// Returns the records of a topic that broker 1 leads and broker 2 follows.
+fn creation(name: &str, topic_id: Uuid) -> Vec<MetadataRecord> {
+    let partition = PartitionRecord {
+        topic_id,
+        partition_id: 0,
+        replicas: vec![1, 2],
+        isr: vec![1, 2],
+        leader: 1,
+        leader_epoch: 0,
+        partition_epoch: 0,
+        ..Default::default()
+    };
+    vec![MetadataRecord::Topic(TopicRecord { name: name.into(), topic_id }), MetadataRecord::Partition(partition)]
+}
+
+fn deletion(topic_id: Uuid) -> Vec<MetadataRecord> {
+    vec![MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id })]
+}
+
+fn assignment(replicas: &[i32], leader: i32) -> Vec<MetadataRecord> {
+    let (replicas, isr) = (Some(replicas.to_vec()), Some(vec![leader]));
+    let change = PartitionChangeRecord { topic_id: OLD, partition_id: 0, replicas, isr, leader, ..Default::default() };
+    vec![MetadataRecord::PartitionChange(change)]
+}
+
+fn config(kind: ResourceType, of: &str, name: &str, value: &str) -> Vec<MetadataRecord> {
+    let (resource_name, name, value) = (of.into(), name.into(), Some(value.into()));
+    vec![MetadataRecord::Config(ConfigRecord { resource_type: kind as i8, resource_name, name, value })]
+}
+
+#[tokio::test]
+async fn a_leader_does_not_wait_for_a_follower_that_has_left() {
+    let opening = Opening::begin().await;
+    opening.change(assignment(&[1, 2], 1)).await;
+    opening.release.send(()).unwrap();
+    // The request must find the partition open, and not open it itself.
+    while opening.fs.stat(Path::new("/data/tide-0/partition.metadata")).unwrap().is_none() {
+        tokio::task::yield_now().await;
+    }
+    opening.change(creation("other", NEW)).await;
+    opening.running.broker().published().await;
+    assert_eq!(opening.running.broker().open_partition("tide", 0).await.unwrap().isr(), [1]);
+    opening.running.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_log_gets_a_longer_retention() {
+    for (kind, of, key) in
+        [(ResourceType::Topic, "tide", "retention.ms"), (ResourceType::Broker, "", "log.retention.ms")]
+    {
+        let opening = Opening::begin().await;
+        opening.change(config(kind, of, key, "9000000000")).await;
+        opening.release().await;
+        let partition = opening.running.broker().open_partition("tide", 0).await.unwrap();
+        assert_eq!(partition.with_log(|log| log.config().retention_ms), Some(9_000_000_000), "{key}");
+        opening.running.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_log_that_is_deleted_or_moved_away_leaves_no_folder() {
+    for change in [deletion(OLD), assignment(&[2], 2)] {
+        let opening = Opening::begin().await;
+        opening.change(change.clone()).await;
+        opening.release().await;
+        opening.running.stop().await.unwrap();
+        assert!(opening.fs.stat(Path::new("/data/tide-0")).unwrap().is_none(), "{change:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_topic_that_is_created_again_does_not_get_the_deleted_log() {
+    let opening = Opening::begin().await;
+    opening.change(deletion(OLD)).await;
+    opening.change(creation("tide", NEW)).await;
+    let (found, ()) = tokio::join!(opening.running.broker().open_partition("tide", 0), opening.release());
+    assert_eq!(found.unwrap().topic_id(), NEW);
+    opening.running.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_topic_that_comes_and_goes_while_changes_wait_leaves_no_log() {
+    const BRIEF: Uuid = Uuid([9; 16]);
+    let opening = Opening::begin().await;
+    opening.change(assignment(&[1, 2], 2)).await;
+    opening.change(creation("other", BRIEF)).await;
+    opening.running.broker().open_partition("other", 0).await.unwrap();
+    opening.change(deletion(BRIEF)).await;
+    opening.change(creation("other", NEW)).await;
+    opening.release().await;
+    assert_eq!(opening.running.broker().open_partition("other", 0).await.unwrap().topic_id(), NEW);
+    opening.running.stop().await.unwrap();
+}
