@@ -32,8 +32,8 @@ fn no_text_describes_software_as_a_person() {
                 true => part.find_iter(token.as_str()).filter(|part| in_name.is_match(part.as_str())).count(),
                 false => in_text.find_iter(token.as_str()).count(),
             };
-            let line = source[..token.start()].lines().count();
-            found.extend(std::iter::repeat_n(format!("{}:{line}: {:.100}", file.display(), token.as_str()), count));
+            let line = || source[..token.start()].lines().count();
+            found.extend((0..count).map(|_| format!("{}:{}: {:.100}", file.display(), line(), token.as_str())));
         }
     }
     assert!(found.is_empty(), "write what happens, as in the texts around:\n{}", found.join("\n"));
