@@ -234,6 +234,7 @@ impl ReplicaManager {
         let mut removed = BTreeSet::new();
         for spec in specs {
             let id = spec.id.clone();
+            let _claim = self.openings.claim(&id);
             self.fetchers.leave(&id);
             // A new topic with this name keeps its records.
             let is_removed = match self.get(&id.topic, id.partition) {
@@ -244,7 +245,7 @@ impl ReplicaManager {
             if !is_removed {
                 continue;
             }
-            let partition = self.open_blocking(spec)?;
+            let partition = self.open_claimed(&spec, None)?;
             partition.retire();
             let (deleted, delay) = partition
                 .with_log(|log| self.dir.delete_log(log).map(|deleted| (deleted, log.config().file_delete_delay_ms)))?;
@@ -520,6 +521,26 @@ mod tests {
         assert!(manager.has(&spec().id));
         manager.remove(vec![spec()]).unwrap();
         assert!(!manager.has(&spec().id));
+    }
+
+    #[test]
+    fn removing_a_topic_keeps_a_new_topic_that_is_being_opened() {
+        let fs = Arc::new(MemoryFs::new());
+        let old = || PartitionSpec { topic_id: Uuid([6; 16]), ..spec() };
+        start(&fs).open_blocking(old()).unwrap();
+        let manager = start(&fs);
+        std::thread::scope(|scope| {
+            let current = || {
+                let removal = scope.spawn(|| manager.remove(vec![old()]).unwrap());
+                // A thread is woken only once the removal waits for this opening.
+                while !manager.openings.ended.notify_one() && !removal.is_finished() {
+                    std::thread::yield_now();
+                }
+                Some(spec())
+            };
+            manager.open_current(&spec().id, current, None).unwrap().unwrap();
+        });
+        assert_eq!(manager.get("flights", 0).map(|open| open.topic_id()), Some(spec().topic_id));
     }
 
     #[test]

@@ -20,17 +20,17 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 #[derive(Debug, Default)]
 pub(super) struct Openings {
     begun: Mutex<BTreeSet<TopicPartition>>,
-    ended: Condvar,
+    pub(super) ended: Condvar,
 }
 
-/// The right to open a partition, which one thread has at a time.
-struct Claim<'a> {
+/// The right to open or remove a partition, which one thread has at a time.
+pub(super) struct Claim<'a> {
     openings: &'a Openings,
     id: &'a TopicPartition,
 }
 
 impl Openings {
-    fn claim<'a>(&'a self, id: &'a TopicPartition) -> Claim<'a> {
+    pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> Claim<'a> {
         let mut begun = self.begun.lock();
         self.ended.wait_while(&mut begun, |begun| begun.contains(id));
         begun.insert(id.clone());
@@ -86,7 +86,11 @@ impl ReplicaManager {
         self.open_current(id, || spec(id).filter(is_due), None)
     }
 
-    fn open_claimed(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Arc<Partition>, StorageError> {
+    pub(super) fn open_claimed(
+        &self,
+        spec: &PartitionSpec,
+        start: Option<&LogStart>,
+    ) -> Result<Arc<Partition>, StorageError> {
         let id = &spec.id;
         if let Some(partition) = self.get(&id.topic, id.partition) {
             return Ok(partition);
