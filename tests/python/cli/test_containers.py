@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -51,11 +50,7 @@ def command() -> list[str]:
 @contextmanager
 def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator[sl.Client]:
     """Run a node for each set of variables, and connect to the first."""
-    with ExitStack() as stack:
-        sockets = {
-            (n, port): stack.enter_context(socket.create_server(("127.0.0.1", 0))) for n in "123" for port in "234"
-        }
-        ports = {key: it.getsockname()[1] for key, it in sockets.items()}
+    ports = {(node, port): free_port() for node in "123" for port in "234"}
 
     def local(node: int, value: object) -> str:
         address = r"(?<=[/@])(?:node-(\d)|localhost|0\.0\.0\.0)?:\d?909(\d)"

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
+from support.brokers import free_port
 from support.waiting import until
 
 # A call that waited for this timeout would outlast the timeout of the test.
@@ -107,9 +108,7 @@ def test_an_unreachable_address_is_named(unreachable: str, log: Log) -> None:
 
 
 def test_an_unreachable_advertised_address_is_named(unreachable: str, log: Log) -> None:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     config = {"listeners": f"PLAINTEXT://{address}", "advertised.listeners": f"PLAINTEXT://{unreachable}"}
     expected = f"{re.escape(unreachable)}.*advertises this address"
     with sl.Cluster(config=config), sl.Producer(address, delivery_timeout_ms=2000, request_timeout_ms=1000) as producer:

@@ -2,13 +2,13 @@
 
 import contextlib
 import os
-import socket
 import threading
 from pathlib import Path
 
 import pytest
 
 import strandline as sl
+from support.brokers import free_port
 from support.soak import TIMES
 
 
@@ -67,9 +67,7 @@ def test_a_data_dir_in_use_is_refused(tmp_path: Path) -> None:
 
 
 def test_it_listens_at_the_given_address() -> None:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     with sl.Cluster(listen=f"127.0.0.1:{port}") as cluster:
         assert cluster.bootstrap_servers == f"127.0.0.1:{port}"
         with pytest.raises(OSError, match=str(port)):

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 import strandline as sl
 from strandline.types import Acl
+from support.brokers import free_port
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 ORDER = """{"type": "record", "name": "Order", "namespace": "shop", "fields": [
@@ -171,9 +171,7 @@ def test_every_broker_answers_and_the_schemas_survive_a_leader() -> None:
 
 
 def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Path) -> None:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        url = f"http://127.0.0.1:{free.getsockname()[1]}"
+    url = f"http://127.0.0.1:{free_port()}"
     command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
     with subprocess.Popen(
         [*command, "--override", f"schema.registry.listener={url}"], stdout=subprocess.PIPE, text=True
