@@ -544,6 +544,15 @@ mod tests {
     }
 
     #[test]
+    fn the_state_of_a_deleted_topic_does_not_reach_a_new_topic_with_its_name() {
+        let manager = start(&Arc::new(MemoryFs::new()));
+        let partition = manager.open_blocking(spec()).unwrap();
+        let (topic_id, replicas) = (Uuid([6; 16]), vec![1, 2]);
+        manager.apply(vec![PartitionSpec { topic_id, replicas, leader: 2, leader_epoch: 5, ..spec() }]);
+        assert_eq!((partition.leader_id(), partition.leader_epoch()), (1, 0));
+    }
+
+    #[test]
     fn a_removed_partition_leaves_no_entry() {
         let manager = start(&Arc::new(MemoryFs::new()));
         manager.open_blocking(spec()).unwrap();

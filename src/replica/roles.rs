@@ -85,6 +85,10 @@ impl ReplicaManager {
             None if self.defers(&spec) => return Ok(()),
             None => self.open_blocking(spec.clone())?,
         };
+        if partition.topic_id() != spec.topic_id {
+            // The topic was deleted since `spec` was read, and a request has opened a new one with its name.
+            return Ok(());
+        }
         let partition = self.identify(partition, &spec)?;
         partition.apply(&spec, self.clock.monotonic());
         match partition.leader_id() {
