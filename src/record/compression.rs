@@ -373,6 +373,12 @@ mod tests {
         assert_eq!(out, [b'x'; 12]);
     }
 
+    #[test]
+    fn the_limit_of_zstd_holds_in_a_buffer_with_more_capacity() {
+        let read = |limit| decompress(Codec::Zstd, &zstd_bomb(None, 1, 100), limit, &mut Vec::with_capacity(1000));
+        assert_eq!((read(100), read(99)), (Ok(()), Err(CompressionError::TooLarge { limit: 99 })));
+    }
+
     fn text(len: usize) -> Vec<u8> {
         (0..len).map(|i| b"the high water leaves a mark "[(i * i / 7) % 29]).collect()
     }

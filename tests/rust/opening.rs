@@ -14,6 +14,8 @@ use strandline_metadata::records::{
 use strandline_metadata::{MetadataRecord, ResourceType};
 use tokio::sync::oneshot;
 
+use crate::nodes::until;
+
 const OLD: Uuid = Uuid([7; 16]);
 const NEW: Uuid = Uuid([8; 16]);
 
@@ -131,9 +133,7 @@ async fn a_leader_does_not_wait_for_a_follower_that_has_left() {
     opening.change(assignment(&[1, 2], 1)).await;
     opening.release.send(()).unwrap();
     // The request must find the partition open, and not open it itself.
-    while opening.fs.stat(Path::new("/data/tide-0/partition.metadata")).unwrap().is_none() {
-        tokio::task::yield_now().await;
-    }
+    until("the log exists", || opening.fs.stat(Path::new("/data/tide-0/partition.metadata")).unwrap().is_some());
     opening.change(creation("other", NEW)).await;
     opening.running.broker().published().await;
     assert_eq!(opening.running.broker().open_partition("tide", 0).await.unwrap().isr(), [1]);
