@@ -388,12 +388,13 @@ class Typed:
         import pyarrow as pa
 
         places: dict[object, list[int]] = {name: [] for name in names}
-        for row, cell in enumerate(dicts):
+        is_sparse = any(cell is not None and len(cell) < len(names) for cell in dicts)
+        for row, cell in enumerate(dicts if is_sparse else ()):
             for name in cell or ():
                 places[name].append(row)
         count = sum(cell is not None for cell in dicts)
         for name, rows in places.items():
-            if len(rows) == count:
+            if not is_sparse or len(rows) == count:
                 yield self.column([None if cell is None else cell[name] for cell in dicts])
                 continue
             indexes = memoryview(bytearray(4 * len(dicts))).cast("i")
