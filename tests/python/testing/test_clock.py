@@ -87,6 +87,8 @@ with sl.connect({cluster.bootstrap_servers!r}, client_id="doomed").consumer("fli
     with cluster.consumer("flights", client_id="survivor", **settings) as survivor:
         while len(survivor.assignment()) != 1:
             survivor.poll(timeout=0.05)
+        # A heartbeat that is still in the socket would be read after the advance, and would renew the session.
+        cluster.brokers[0].hold_requests("Heartbeat", times=1, client_id="doomed").wait()
         doomed.kill()
         doomed.wait()
 
