@@ -4,13 +4,12 @@
 //! once. Memory is counted by batch: `batch.size` is reserved when a batch is created and released when it is done.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{Timestamp, Uuid};
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::TopicView;
 use strandline_protocol::ErrorCode;
@@ -20,6 +19,7 @@ use tokio::sync::Notify;
 use super::Record;
 use super::coordinator::Transactions;
 use super::delivery::{BatchDelivery, Delivery, Unseen};
+use super::partition_queue::{PartitionQueue, Ratio, Waiting};
 use super::partitioner::{Sticky, draw, partition_of_key};
 use super::transaction::Transaction;
 use crate::ClientError;
@@ -68,50 +68,14 @@ pub struct Accumulator {
 /// The queues of a topic's partitions.
 #[derive(Debug)]
 pub(crate) struct TopicQueues {
-    name: Arc<str>,
+    id: Uuid,
+    /// How many partitions the topic has in the latest metadata.
+    count: usize,
+    /// A queue is never removed. A second queue of a partition would repeat the sequence numbers of the first one, and
+    /// the broker would acknowledge its batches as duplicates without writing them.
     partitions: Vec<Arc<PartitionQueue>>,
     sticky: Sticky,
     ratio: Arc<Ratio>,
-}
-
-/// The recent compression ratio of a topic's batches; the bits of an f32.
-#[derive(Debug)]
-struct Ratio(AtomicU32);
-
-/// The unsent batches of one partition.
-#[derive(Debug)]
-pub struct PartitionQueue {
-    pub(crate) topic: Arc<str>,
-    pub(crate) partition: i32,
-    inner: Mutex<Inner>,
-    /// The index of the sender's state for this partition.
-    pub(crate) slot: OnceLock<usize>,
-    ratio: Arc<Ratio>,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    open: Option<Waiting>,
-    full: VecDeque<Waiting>,
-    listed: bool,
-}
-
-/// A batch that was not sent yet.
-pub(crate) struct Waiting {
-    pub(crate) builder: BatchBuilder,
-    pub(crate) delivery: Arc<BatchDelivery>,
-    /// When it was created, on the monotonic clock.
-    pub(crate) created: Duration,
-    /// The memory that is reserved for it, in bytes.
-    pub(crate) reserved: usize,
-    /// The size at which it is full.
-    batch_size: usize,
-}
-
-impl std::fmt::Debug for Waiting {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Waiting").field("records", &self.builder.record_count()).finish_non_exhaustive()
-    }
 }
 
 #[derive(Debug)]
@@ -191,13 +155,14 @@ impl Accumulator {
         if bound > self.config.max_request_size || bound > self.memory.limit {
             return Err(Refused::Never(self.too_large(bound)));
         }
-        let count = topic.partitions.len();
+        let count = topic.count;
         let partition = match (record.partition, record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) if !self.config.ignore_keys => partition_of_key(key, count),
             _ => topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count)),
         };
-        let queue = usize::try_from(partition).ok().and_then(|at| topic.partitions.get(at)).ok_or(Refused::Topic)?;
+        let queue =
+            usize::try_from(partition).ok().and_then(|at| topic.partitions[..count].get(at)).ok_or(Refused::Topic)?;
         let timestamp = match record.timestamp {
             None => self.clock.now(),
             Some(timestamp) if timestamp >= 0 => timestamp,
@@ -284,32 +249,30 @@ impl Accumulator {
     }
 
     /// Creates the queues of a topic's partitions, or adds queues for new partitions.
-    pub fn set_partitions(&self, name: &Arc<str>, count: usize) {
+    pub fn set_partitions(&self, name: &Arc<str>, id: Uuid, count: usize) {
         let mut topics = self.topics.write();
         let known = topics.get(name);
-        if known.is_some_and(|known| known.partitions.len() == count) {
+        if known.is_some_and(|known| (known.id, known.count) == (id, count)) {
             return;
         }
         let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
-        let ratio = known.map_or_else(|| Arc::new(Ratio(AtomicU32::new(1f32.to_bits()))), |known| known.ratio.clone());
-        partitions.truncate(count);
-        for partition in partitions.len()..count {
-            partitions.push(Arc::new(PartitionQueue {
-                topic: name.clone(),
-                partition: partition as i32,
-                inner: Mutex::default(),
-                slot: OnceLock::new(),
-                ratio: ratio.clone(),
-            }));
+        let ratio = known.map_or_else(|| Arc::new(Ratio::new()), |known| known.ratio.clone());
+        // With the same id, a smaller count comes from a broker whose metadata is old.
+        let is_new = known.is_some_and(|known| known.id != id);
+        for (at, queue) in partitions.iter().enumerate().filter(|(at, _)| is_new || *at < count) {
+            queue.is_deleted.store(at >= count, Ordering::Release);
         }
-        let queues = TopicQueues { name: name.clone(), partitions, sticky: Sticky::default(), ratio };
+        for partition in partitions.len()..count {
+            partitions.push(Arc::new(PartitionQueue::new(name.clone(), partition as i32, ratio.clone())));
+        }
+        let queues = TopicQueues { id, count, partitions, sticky: Sticky::default(), ratio };
         topics.insert(name.clone(), Arc::new(queues));
     }
 
     /// Like [`Accumulator::set_partitions`], but only for a topic that records were sent to.
-    pub(crate) fn set_partitions_if_known(&self, name: &Arc<str>, count: usize) {
+    pub(crate) fn set_partitions_if_known(&self, name: &Arc<str>, id: Uuid, count: usize) {
         if count > 0 && self.topics.read().contains_key(name) {
-            self.set_partitions(name, count);
+            self.set_partitions(name, id, count);
         }
     }
 
@@ -354,7 +317,7 @@ impl Accumulator {
 
     /// Returns the topics that records were sent to.
     pub(crate) fn topics(&self) -> Vec<Arc<str>> {
-        self.topics.read().values().map(|topic| topic.name.clone()).collect()
+        self.topics.read().keys().cloned().collect()
     }
 
     /// Returns the partitions that got unsent batches since the last call.
@@ -437,21 +400,7 @@ impl Drop for Patience<'_> {
 impl TopicQueues {
     /// Returns the number of known partitions.
     pub(crate) fn partition_count(&self) -> usize {
-        self.partitions.len()
-    }
-}
-
-impl Ratio {
-    fn get(&self) -> f32 {
-        f32::from_bits(self.0.load(Ordering::Relaxed))
-    }
-
-    fn note(&self, uncompressed: usize, compressed: usize) {
-        let (seen, known) = (compressed as f32 / uncompressed.max(1) as f32, self.get());
-        // The ratio decreases slowly and increases at once: a batch that becomes too large costs more than one that is
-        // not full.
-        let next = if seen > known { seen } else { known * 0.9 + seen * 0.1 };
-        self.0.store(next.clamp(0.02, 1.2).to_bits(), Ordering::Relaxed);
+        self.count
     }
 }
 
@@ -459,57 +408,5 @@ impl Memory {
     fn reserve(&self, size: usize) -> bool {
         let add = |used: usize| (used == 0 || used + size <= self.limit).then_some(used + size);
         self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
-    }
-}
-
-impl PartitionQueue {
-    /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is
-    /// set.
-    pub(crate) fn take(&self, now: Duration, linger: Duration, hurry: bool) -> Option<Waiting> {
-        let mut inner = self.inner.lock();
-        if let Some(full) = inner.full.pop_front() {
-            return Some(full);
-        }
-        inner.open.take_if(|open| hurry || now >= open.created + linger)
-    }
-
-    /// Returns when [`PartitionQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
-    /// list.
-    pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {
-        let mut inner = self.inner.lock();
-        if !inner.full.is_empty() || (hurry && inner.open.is_some()) {
-            return Some(Duration::ZERO);
-        }
-        match &inner.open {
-            Some(open) => Some(open.created + linger),
-            None => {
-                inner.listed = false;
-                None
-            }
-        }
-    }
-
-    /// Updates the topic's compression ratio after a batch.
-    pub(crate) fn note_ratio(&self, uncompressed: usize, compressed: usize) {
-        self.ratio.note(uncompressed, compressed);
-    }
-
-    /// Takes the batches that were created before `oldest`.
-    pub(crate) fn take_older(&self, oldest: Duration) -> Vec<Waiting> {
-        let mut inner = self.inner.lock();
-        let mut old = Vec::new();
-        while inner.full.front().is_some_and(|batch| batch.created < oldest) {
-            old.extend(inner.full.pop_front());
-        }
-        if inner.full.is_empty() {
-            old.extend(inner.open.take_if(|open| open.created < oldest));
-        }
-        old
-    }
-
-    /// Returns when the oldest batch was created.
-    pub(crate) fn oldest(&self) -> Option<Duration> {
-        let inner = self.inner.lock();
-        inner.full.front().or(inner.open.as_ref()).map(|batch| batch.created)
     }
 }

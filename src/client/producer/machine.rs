@@ -22,9 +22,10 @@ use strandline_network::metadata::ClusterView;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
-use super::accumulator::{Accumulator, PartitionQueue};
+use super::accumulator::Accumulator;
 use super::coordinator::Transactions;
 use super::delivery::Outcome;
+use super::partition_queue::PartitionQueue;
 use super::partitions::{Done, Partitions, Sent, Turn};
 use super::transaction::{Call, Response};
 use crate::{ClientError, Result};

@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | `accumulator` | the queues of unsent records and their memory: `send` uses only this |
+//! | `accumulator`, `partition_queue` | the queues of unsent records and their memory: `send` uses only this |
 //! | [`partitioner`] | choosing the partition of a record |
 //! | `partitions` | a state machine: which batches are sent when, with which sequence numbers, and their results |
 //! | `transaction` | a state machine: begin, commit, abort, and the offsets of a group |
@@ -25,6 +25,7 @@ pub mod coordinator;
 pub mod delivery;
 #[doc(hidden)]
 pub mod machine;
+pub mod partition_queue;
 pub mod partitioner;
 pub(crate) mod partitions;
 pub mod record_queue;
@@ -202,7 +203,7 @@ impl Producer {
                 let view =
                     self.network.refresh(MetadataScope::Topics(std::slice::from_ref(&topic.name)), false).await?;
                 let known = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
-                self.accumulator.set_partitions(&topic.name, known.max(1));
+                self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), known);
                 if partition as usize >= known {
                     let text = format!("{} has no partition {partition}: it has {known}", record.topic);
                     return Err(ClientError::invalid(text));
@@ -222,7 +223,7 @@ impl Producer {
     /// The errors of [`Network::topic`].
     pub async fn partitions(&self, topic: &str, within: Duration) -> Result<Arc<TopicView>> {
         let topic = self.network.topic(&topic.into(), true, within).await?;
-        self.accumulator.set_partitions(&topic.name, topic.partitions.len());
+        self.accumulator.set_partitions(&topic.name, topic.id, topic.partitions.len());
         Ok(topic)
     }
 

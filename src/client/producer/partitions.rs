@@ -15,7 +15,8 @@
 //! the same connection, so that the batches of a partition arrive in order.
 //!
 //! Rules
-//!   - A partition without a leader waits, and asks for new metadata.
+//!   - A partition without a leader waits, and asks for new metadata. If its topic was created again without it, its
+//!     batches fail.
 //!   - An idempotent producer has one id for all partitions. If a partition needs a new epoch, the producer raises its own;
 //!     the other partitions follow when all their numbered batches are done.
 //!   - A transactional producer gets its identity from its transaction, and has none while no new batch may be sent.
@@ -26,6 +27,7 @@ pub(crate) mod partition;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
@@ -35,8 +37,8 @@ use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, Ini
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::accumulator::PartitionQueue;
 use super::delivery::{BatchDelivery, Outcome};
+use super::partition_queue::PartitionQueue;
 use crate::{ClientError, Result};
 use partition::{Identity, Moment, Next, Partition, Ready};
 
@@ -191,29 +193,28 @@ impl Partitions {
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.trouble.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
-            for ready in partition.take_older(oldest) {
-                self.has_gaps = true;
-                self.results.fail(ready.delivery, ready.reserved, error.clone(), true);
-            }
-            for waiting in partition.queue.take_older(oldest) {
-                self.results.fail(waiting.delivery, waiting.reserved, error.clone(), false);
-            }
+            self.fail_older(self.active[index], oldest, &error, false);
         }
     }
 
     /// Fails all batches that are not in flight; with `keeps_sent` only those that were never sent.
     pub(crate) fn fail_waiting(&mut self, error: &ClientError, keeps_sent: bool) {
         for slot in self.active.clone() {
-            let partition = &mut self.all[slot];
-            if !keeps_sent {
-                for ready in partition.take_older(Duration::MAX) {
-                    self.has_gaps = true;
-                    self.results.fail(ready.delivery, ready.reserved, error.clone(), true);
-                }
+            self.fail_older(slot, Duration::MAX, error, keeps_sent);
+        }
+    }
+
+    /// Fails the batches of a partition that are not in flight and were created before `oldest`.
+    fn fail_older(&mut self, slot: usize, oldest: Duration, error: &ClientError, keeps_sent: bool) {
+        let partition = &mut self.all[slot];
+        if !keeps_sent {
+            for ready in partition.take_older(oldest) {
+                self.has_gaps = true;
+                self.results.fail(ready.delivery, ready.reserved, error.clone(), true);
             }
-            for waiting in partition.queue.take_older(Duration::MAX) {
-                self.results.fail(waiting.delivery, waiting.reserved, error.clone(), false);
-            }
+        }
+        for waiting in partition.queue.take_older(oldest) {
+            self.results.fail(waiting.delivery, waiting.reserved, error.clone(), false);
         }
     }
 
@@ -316,6 +317,11 @@ impl Partitions {
             return;
         }
         self.results.wants_metadata = true;
+        if partition.queue.is_deleted.load(Ordering::Acquire) {
+            let advice = Some("the topic was created again without this partition: send the record again");
+            let error = ClientError::with_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, partition.name(), advice);
+            return self.fail_older(slot, Duration::MAX, &error, false);
+        }
         if let Err(code) =
             view.leader_or_error(&TopicPartition::new(&*partition.queue.topic, partition.queue.partition))
         {

@@ -211,7 +211,7 @@ impl Sender {
                     Ok(view) => {
                         self.refreshing.failures = 0;
                         for topic in view.topics.values() {
-                            self.accumulator.set_partitions_if_known(&topic.name, topic.partitions.len());
+                            self.accumulator.set_partitions_if_known(&topic.name, topic.id, topic.partitions.len());
                         }
                     }
                     Err(error) => {

@@ -12,6 +12,7 @@ use strandline_client::producer::delivery::Delivery;
 use strandline_client::producer::machine::{Machine, Outgoing};
 use strandline_client::producer::transaction::{Call, Request, Response, Transaction};
 use strandline_client::{ClientError, Result};
+use strandline_common::ids::Uuid;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::ClusterView;
 use strandline_network::offsets::Committer;
@@ -111,7 +112,7 @@ impl Simulation {
     pub(super) fn send(&mut self, id: usize, topic: &str, partition: i32, value: &str) -> Result<Delivery> {
         let count = self.count(topic);
         let Some(producer) = self.producers.get(&id) else { return Err(ClientError::Closed("producer")) };
-        producer.accumulator.set_partitions(&topic.into(), count);
+        producer.accumulator.set_partitions(&topic.into(), Uuid::ZERO, count);
         let record = Record { topic, partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() };
         let delivery = producer.accumulator.append(&record, || None).map_err(|refused| match refused {
             Refused::Never(error) => error,

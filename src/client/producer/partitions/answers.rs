@@ -86,14 +86,15 @@ impl Partitions {
     }
 
     fn written(&mut self, slot: usize, ready: Ready, base_offset: Option<i64>, append_time: Option<Timestamp>) {
-        let partition = &mut self.all[slot];
-        for (older, error) in partition.written(&ready) {
-            match older.may_be_written {
-                true => self.results.written(older, None, None),
+        for ((older, error), is_written) in self.all[slot].written(&ready, base_offset) {
+            match (is_written, older.may_be_written) {
+                (true, _) => self.results.written(older, None, None),
+                (false, true) => self.fail_uncertain(older, error),
                 // Each attempt was refused, so the log continues without it.
-                false => self.results.fail(older.delivery, older.reserved, error, true),
+                (false, false) => self.results.fail(older.delivery, older.reserved, error, true),
             }
         }
+        let partition = &mut self.all[slot];
         if partition.trouble.take().is_some() {
             self.results.troubles.push((partition.name(), None));
         }

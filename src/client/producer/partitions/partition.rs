@@ -15,10 +15,11 @@
 //!   - A batch gets its sequence number when it is first sent. It keeps id, epoch and number as long as the log may have
 //!     it, so that the broker recognizes it.
 //!   - The first batch under an epoch is sent alone: a broker that does not know the producer accepts any first number,
-//!     so it would accept the second batch although the first one is missing.
+//!     so it would accept the second batch although the first one is missing. The same holds after each failed attempt,
+//!     because a new leader or a topic that was created again may not know the producer.
 //!   - A broker may have lost the numbers of older batches in a restart, but not that of its last one. So a refusal says
 //!     little about one batch, and the next numbered batch is sent as well:
-//!       - if the log has it, it also has those before it;
+//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`Partition::written`];
 //!       - if all are refused, the log has none of them.
 //!   - A failed batch may leave a gap in the numbers. New batches wait until a newer one is written, or all are refused.
 //!   - If all are refused, the producer continues with a new epoch, whose numbers begin at 0. A refused batch is numbered
@@ -30,13 +31,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_common::ids::{NodeId, ProducerEpoch, ProducerId};
+use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
 
 use crate::ClientError;
-use crate::producer::accumulator::{PartitionQueue, Waiting};
 use crate::producer::delivery::BatchDelivery;
+use crate::producer::partition_queue::{PartitionQueue, Waiting};
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +98,10 @@ pub(crate) struct Partition {
     next_order: u64,
     identity: Option<Identity>,
     next_sequence: i32,
-    /// Whether a batch was written under the identity.
+    /// Whether a batch was written under the identity, and no attempt has failed since.
     is_known: bool,
+    /// The newest batch that is written, and the offset after it.
+    newest: Option<(Order, Option<Offset>)>,
     /// The newest numbered batch that has failed, unless a newer one is written.
     gap: Option<Order>,
 }
@@ -147,6 +150,7 @@ impl Partition {
             identity: None,
             next_sequence: 0,
             is_known: false,
+            newest: None,
             gap: None,
         }
     }
@@ -260,14 +264,26 @@ impl Partition {
         self.in_flight.remove(&ready.order);
     }
 
-    /// Notes that a batch is in the log. Returns the refused batches, which are older.
-    pub(super) fn written(&mut self, ready: &Ready) -> Vec<Refused> {
+    /// Notes that a batch is in the log. Returns the refused batches, which are older, each with whether the log has it.
+    ///
+    /// A broker that has forgotten the producer accepts a batch without those before it. So a refused batch counts as
+    /// written only if no newer one has overtaken it, and if the offsets leave room for its records. If the broker forgets
+    /// the producer while answers are lost, records of other producers in that room can hide the gap.
+    pub(super) fn written(&mut self, ready: &Ready, base_offset: Option<Offset>) -> Vec<(Refused, bool)> {
         if !ready.is_numbered() {
             return Vec::new();
         }
         self.is_known |= ready.identity == self.identity;
         self.gap = self.gap.filter(|gap| *gap > ready.order);
-        std::mem::take(&mut self.refused)
+        let (newest, end) = self.newest.unzip();
+        self.newest = self.newest.max(Some((ready.order, base_offset.map(|it| it.saturating_add(ready.count.into())))));
+        let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
+        let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
+        let checked = |(older, error): Refused| {
+            let is_written = older.may_be_written && has_room && Some(older.order) > newest;
+            ((older, error), is_written)
+        };
+        self.refused.drain(..).map(checked).collect()
     }
 
     /// Returns whether a batch is the oldest one that is still sent.
@@ -280,6 +296,7 @@ impl Partition {
     pub(super) fn repeat(&mut self, ready: Ready) {
         let at = self.again.partition_point(|other| other.order < ready.order);
         self.again.insert(at, ready);
+        self.is_known = false;
     }
 
     /// Puts the oldest batch aside, because it is out of sequence.

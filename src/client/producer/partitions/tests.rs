@@ -33,7 +33,7 @@ impl Bench {
         let config = ProducerConfig::new(&values(Scope::Producer, &pairs)).unwrap();
         let clock = ManualClock::new(1_000_000);
         let accumulator = Accumulator::new(config.clone(), clock.clone(), 1);
-        accumulator.set_partitions(&"t".into(), 1);
+        accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
         let view = ClusterView::default().merged(&metadata(&MetadataRequest::default(), 1), true);
         let mut bench = Bench { clock, accumulator, partitions: Partitions::new(config, 1), view };
         bench.partitions.identity = Some(Identity { id: 42, epoch: 0 });
@@ -208,6 +208,63 @@ fn a_restarted_broker_need_not_remember_each_batch() {
     assert_eq!(deliveries.iter().map(offset).collect::<Vec<_>>(), [None, Some(2)]);
 }
 
+/// The broker has forgotten the producer, so it accepts the second batch without the first one.
+#[test]
+fn a_batch_that_a_newer_one_has_overtaken_is_not_reported_as_written() {
+    let mut bench = Bench::new(&[]);
+    bench.begin();
+    let deliveries = ["1", "2", "3"].map(|value| bench.send(value));
+    let answers = [Err(ErrorCode::NOT_LEADER_OR_FOLLOWER), Ok(10), Err(ErrorCode::REQUEST_TIMED_OUT)];
+    bench.all().into_iter().zip(answers).for_each(|(sent, answer)| bench.answer(sent, answer));
+    for answer in [Err(OUT_OF_ORDER), Ok(20)] {
+        let (sent, _) = bench.again();
+        bench.answer(sent, answer);
+    }
+    assert_eq!(error(&deliveries[0]).code(), Some(OUT_OF_ORDER));
+    assert_eq!(deliveries[1..].iter().map(offset).collect::<Vec<_>>(), [Some(10), Some(20)]);
+}
+
+#[test]
+fn a_batch_without_room_between_the_offsets_is_not_reported_as_written() {
+    let mut bench = Bench::new(&[]);
+    bench.begin();
+    let deliveries = ["1", "2"].map(|value| bench.send(value));
+    bench.all().into_iter().for_each(|sent| bench.lose(sent));
+    for answer in [Err(OUT_OF_ORDER), Ok(1)] {
+        let (sent, _) = bench.again();
+        bench.answer(sent, answer);
+    }
+    assert_eq!((error(&deliveries[0]).code(), offset(&deliveries[1])), (Some(OUT_OF_ORDER), Some(1)));
+}
+
+#[test]
+fn a_repeated_batch_is_sent_alone() {
+    let mut bench = Bench::new(&[]);
+    bench.begin();
+    bench.send("1");
+    let sent = bench.all().remove(0);
+    bench.answer(sent, Err(ErrorCode::UNKNOWN_TOPIC_ID));
+    let _waiting = ["2", "3"].map(|value| bench.send(value));
+    let (sent, _) = bench.again();
+    assert!(bench.next().is_none());
+    bench.answer(sent, Ok(0));
+    assert_eq!(bench.all().len(), 2);
+}
+
+#[test]
+fn a_partition_keeps_its_numbers_while_old_metadata_lacks_it() {
+    let mut bench = Bench::new(&[]);
+    bench.begin();
+    bench.send("1");
+    let view = std::mem::take(&mut bench.view);
+    bench.accumulator.set_partitions(&"t".into(), Uuid::ZERO, 0);
+    assert!(bench.next().is_none());
+    bench.view = view;
+    bench.accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
+    bench.send("2");
+    assert_eq!(bench.all().iter().map(|sent| seen(sent)).collect::<Vec<_>>(), [(0, 1, "1".into()), (0, 2, "2".into())]);
+}
+
 #[test]
 fn a_new_leader_gets_new_batches_after_the_answers_of_the_last_one() {
     let mut bench = Bench::new(&[]);
@@ -226,7 +283,7 @@ fn a_new_leader_gets_new_batches_after_the_answers_of_the_last_one() {
 #[test]
 fn topics_without_ids_get_their_own_answers() {
     let mut bench = Bench::new(&[]);
-    bench.accumulator.set_partitions(&"u".into(), 1);
+    bench.accumulator.set_partitions(&"u".into(), Uuid::ZERO, 1);
     let mut response = metadata(&MetadataRequest::default(), 1);
     response.topics[0].topic_id = Uuid::ZERO;
     response.topics.push(MetadataResponseTopic { name: Some("u".into()), ..response.topics[0].clone() });

@@ -1,0 +1,128 @@
+//! The unsent batches of one partition. The accumulator appends records to them, and the sender takes them.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_record::BatchBuilder;
+
+use super::delivery::BatchDelivery;
+
+/// The recent compression ratio of a topic's batches; the bits of an f32.
+#[derive(Debug)]
+pub(super) struct Ratio(AtomicU32);
+
+/// The unsent batches of one partition.
+#[derive(Debug)]
+pub struct PartitionQueue {
+    pub(crate) topic: Arc<str>,
+    pub(crate) partition: i32,
+    pub(super) inner: Mutex<Inner>,
+    /// The index of the sender's state for this partition.
+    pub(crate) slot: OnceLock<usize>,
+    /// Whether the topic was created again without this partition.
+    pub(super) is_deleted: AtomicBool,
+    ratio: Arc<Ratio>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Inner {
+    pub(super) open: Option<Waiting>,
+    pub(super) full: VecDeque<Waiting>,
+    pub(super) listed: bool,
+}
+
+/// A batch that was not sent yet.
+pub(crate) struct Waiting {
+    pub(crate) builder: BatchBuilder,
+    pub(crate) delivery: Arc<BatchDelivery>,
+    /// When it was created, on the monotonic clock.
+    pub(crate) created: Duration,
+    /// The memory that is reserved for it, in bytes.
+    pub(crate) reserved: usize,
+    /// The size at which it is full.
+    pub(super) batch_size: usize,
+}
+
+impl std::fmt::Debug for Waiting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Waiting").field("records", &self.builder.record_count()).finish_non_exhaustive()
+    }
+}
+
+impl Ratio {
+    pub(super) fn new() -> Ratio {
+        Ratio(AtomicU32::new(1f32.to_bits()))
+    }
+
+    pub(super) fn get(&self) -> f32 {
+        f32::from_bits(self.0.load(Ordering::Relaxed))
+    }
+
+    fn note(&self, uncompressed: usize, compressed: usize) {
+        let (seen, known) = (compressed as f32 / uncompressed.max(1) as f32, self.get());
+        // The ratio decreases slowly and increases at once: a batch that becomes too large costs more than one that is
+        // not full.
+        let next = if seen > known { seen } else { known * 0.9 + seen * 0.1 };
+        self.0.store(next.clamp(0.02, 1.2).to_bits(), Ordering::Relaxed);
+    }
+}
+
+impl PartitionQueue {
+    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<Ratio>) -> PartitionQueue {
+        let (inner, slot, is_deleted) = Default::default();
+        PartitionQueue { topic, partition, inner, slot, is_deleted, ratio }
+    }
+
+    /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is
+    /// set.
+    pub(crate) fn take(&self, now: Duration, linger: Duration, hurry: bool) -> Option<Waiting> {
+        let mut inner = self.inner.lock();
+        if let Some(full) = inner.full.pop_front() {
+            return Some(full);
+        }
+        inner.open.take_if(|open| hurry || now >= open.created + linger)
+    }
+
+    /// Returns when [`PartitionQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
+    /// list.
+    pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {
+        let mut inner = self.inner.lock();
+        if !inner.full.is_empty() || (hurry && inner.open.is_some()) {
+            return Some(Duration::ZERO);
+        }
+        match &inner.open {
+            Some(open) => Some(open.created + linger),
+            None => {
+                inner.listed = false;
+                None
+            }
+        }
+    }
+
+    /// Updates the topic's compression ratio after a batch.
+    pub(crate) fn note_ratio(&self, uncompressed: usize, compressed: usize) {
+        self.ratio.note(uncompressed, compressed);
+    }
+
+    /// Takes the batches that were created before `oldest`.
+    pub(crate) fn take_older(&self, oldest: Duration) -> Vec<Waiting> {
+        let mut inner = self.inner.lock();
+        let mut old = Vec::new();
+        while inner.full.front().is_some_and(|batch| batch.created < oldest) {
+            old.extend(inner.full.pop_front());
+        }
+        if inner.full.is_empty() {
+            old.extend(inner.open.take_if(|open| open.created < oldest));
+        }
+        old
+    }
+
+    /// Returns when the oldest batch was created.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        let inner = self.inner.lock();
+        inner.full.front().or(inner.open.as_ref()).map(|batch| batch.created)
+    }
+}
