@@ -73,8 +73,9 @@ impl Source {
     /// Returns the state that the clients of the cluster share.
     pub fn of_brokers(brokers: &Arc<Brokers>, py: Python<'_>) -> PyResult<Arc<Source>> {
         let mut own = brokers.access.own_client();
-        if let Some(url) = brokers.local.schema_registries().first() {
-            own.push(("schema.registry.url".to_owned(), url.clone()));
+        let urls = brokers.local.schema_registries();
+        if !urls.is_empty() {
+            own.push(("schema.registry.url".to_owned(), urls.join(",")));
             if let Some((user, password)) = brokers.access.users.first() {
                 let login = format!("{user}:{}", password.reveal());
                 own.push(("schema.registry.basic.auth.user.info".to_owned(), login));

@@ -170,6 +170,15 @@ def test_every_broker_answers_and_the_schemas_survive_a_leader() -> None:
             assert client.get_latest_version("s2").schema_id == 3
 
 
+def test_the_clients_of_a_cluster_find_its_registry_without_the_first_broker() -> None:
+    with sl.Cluster(brokers=3, schema_registry=True) as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("orders", replication_factor=3)
+        producer.send_table("orders", [{"id": 1}], value_format="avro")
+        cluster.brokers[0].stop()
+        producer.send_table("orders", [{"id": 2, "new": True}], value_format="avro")
+        assert topic.to_polars(value="schema")["new"].to_list() == [None, True]
+
+
 def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{free_port()}"
     command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
