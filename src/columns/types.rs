@@ -108,12 +108,17 @@ pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -
     }
 }
 
+/// The largest scale that leaves room for each integer of 64 bits.
+const FINE_SCALE: i8 = 18;
+
 /// Returns the type for a column that has a value which this type cannot hold. Text holds every value.
 pub fn wider(kind: &DataType) -> DataType {
     match kind {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
         DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
+        // A JSON Schema allows more digits after the point than its mark says.
+        DataType::Decimal128(_, ..FINE_SCALE) => DataType::Decimal128(MAX_DIGITS, FINE_SCALE),
         _ => DataType::Utf8,
     }
 }
