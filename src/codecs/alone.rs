@@ -57,7 +57,11 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
 
 /// Returns the type that a scan has for whole values of a JSON Schema; null for another language.
 pub fn json_type(schema: &Parsed) -> DataType {
-    if let Parsed::Json(schema) = schema { crate::json_schema::column_type(schema) } else { DataType::Null }
+    if let Parsed::Json(schema) = schema {
+        columns::resolved(&crate::json_schema::column_type(schema))
+    } else {
+        DataType::Null
+    }
 }
 
 /// Returns a date or a timestamp as text if it is outside the years 1 to 9999, which Python's types have.

@@ -8,10 +8,41 @@ use crate::catalog::Form;
 use crate::debezium::connect::Connect;
 use crate::decoded::KEY;
 use crate::{avro, debezium, json_schema, protobuf};
-use strandline_columns::types::field;
+use strandline_columns::types::{field, marked, retyped, with_children};
+
+/// The only field of a [`fieldless`] struct.
+const FIELDLESS: &str = "strandline.fieldless";
+
+/// Returns the type of a message or an object without fields. Its column has the type `alone`, unless it is joined with
+/// a version that has fields.
+pub(crate) fn fieldless(alone: DataType) -> DataType {
+    DataType::Struct(vec![marked(FIELDLESS, alone, FIELDLESS, "")].into())
+}
+
+/// Returns a type in which each [`fieldless`] struct has its final type.
+pub(crate) fn resolved(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Struct(fields) => match &fields[..] {
+            [only] if only.metadata().contains_key(FIELDLESS) => only.data_type().clone(),
+            _ => DataType::Struct(resolved_fields(fields)),
+        },
+        kind => with_children(kind, |_, field| resolved(field.data_type())),
+    }
+}
+
+/// Returns fields with their [`resolved`] types.
+pub(crate) fn resolved_fields(fields: &Fields) -> Fields {
+    let own = fields.iter().filter(|field| !field.metadata().contains_key(FIELDLESS));
+    own.map(|field| retyped(field, resolved(field.data_type()))).collect()
+}
 
 /// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
 pub(crate) fn columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
+    joinable_columns(schema, indexes, form).as_ref().map(resolved_fields)
+}
+
+/// Returns the [`columns`] of a schema before they are [`resolved`].
+pub(crate) fn joinable_columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
     let fields = match schema {
         Parsed::Avro(schema) => return avro_columns(&[schema], form),
         Parsed::Protobuf(schema) => {

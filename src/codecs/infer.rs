@@ -16,7 +16,7 @@ use strandline_registry::framing::{self, SchemaKey};
 
 use crate::Error;
 use crate::catalog::{Form, ValueSchemas};
-use crate::columns::{avro_columns, columns};
+use crate::columns::{avro_columns, joinable_columns, resolved_fields};
 use crate::debezium::connect::Changes;
 use crate::decoded::{KEY, VALUE};
 use crate::json_schema::marks::Marks;
@@ -131,10 +131,10 @@ impl<'a> Sample<'a> {
         let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, Parsed::Protobuf(_)));
         let each = all.iter().filter_map(|(parsed, indexes)| match parsed {
             Parsed::Avro(_) => avro_columns(&of_avro.take()?, form),
-            _ => columns(parsed, indexes, form),
+            _ => joinable_columns(parsed, indexes, form),
         });
         let join = if is_protobuf { joined_messages } else { joined_fields };
-        let fields = each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?;
+        let fields = resolved_fields(&each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
         // A string of JSON in a column of another language's bytes would count as hexadecimal digits.
         let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, Parsed::Json(_))).count();
         let is_mixed = form != Form::Debezium && of_json > 0 && of_json < all.len();

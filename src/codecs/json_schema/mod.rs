@@ -21,6 +21,7 @@ use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
+use crate::columns::{fieldless, resolved};
 use crate::decoded::VALUE;
 use strandline_columns::join::{joined, joined_fields, merge_fields};
 use strandline_columns::types::{Around, MAX_DIGITS, field, list, map, marked, retyped, with_children};
@@ -106,7 +107,7 @@ pub(crate) fn columns(schema: &JsonSchema) -> Fields {
     }
 }
 
-/// Returns the type of a column for whole values.
+/// Returns the type of a column for whole values, before it is [`resolved`].
 pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
     fn unmarked(kind: &DataType) -> DataType {
         match kind {
@@ -118,17 +119,17 @@ pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
             kind => with_children(kind, |_, field| unmarked(field.data_type())),
         }
     }
-    unmarked(&described(schema))
+    unmarked(&kind_of(schema, schema.root(), &mut Around::new()))
 }
 
 /// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
 pub(crate) fn described(schema: &JsonSchema) -> DataType {
-    kind_of(schema, schema.root(), &mut Around::new())
+    resolved(&kind_of(schema, schema.root(), &mut Around::new()))
 }
 
 /// Returns whether a part of a schema becomes a column of text with JSON.
 pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
-    kind_of(schema, node, &mut Around::new()) == DataType::Utf8
+    resolved(&kind_of(schema, node, &mut Around::new())) == DataType::Utf8
 }
 
 /// Returns whether a schema is meant for strings, and maybe null.
@@ -216,7 +217,7 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
         let Some(Value::Array(schemas)) = object.get(keyword) else { continue };
         let own = properties(schema, node, around).map(DataType::Struct);
         let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own);
-        return kinds.reduce(|one, other| combined(&one, &other, all)).unwrap_or(DataType::Utf8);
+        return kinds.reduce(|one, other| combined(&resolved(&one), &resolved(&other), all)).unwrap_or(DataType::Utf8);
     }
     match object.get("type") {
         Some(Value::String(name)) => named(schema, node, name, around),
@@ -243,6 +244,7 @@ fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) 
         "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => around.inside(1, |around| {
             map(DataType::Utf8, kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, around))
         }),
+        "object" if allows_no_property(node.value) => fieldless(DataType::Utf8),
         "object" => properties(schema, node, around).map_or(DataType::Utf8, DataType::Struct),
         "array" => match node.value.get("items") {
             Some(value) if value.is_object() => {
@@ -254,6 +256,11 @@ fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) 
         },
         _ => DataType::Utf8,
     }
+}
+
+fn allows_no_property(object: &Value) -> bool {
+    let lacks = |keyword: &str| object[keyword].as_object().is_none_or(Map::is_empty);
+    object["additionalProperties"] == false && lacks("properties") && lacks("patternProperties")
 }
 
 /// Returns the column for two choices, or with `all` for two conditions that each value keeps.

@@ -22,6 +22,7 @@ use std::collections::HashSet;
 use arrow_schema::{DataType, Fields, TimeUnit};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
+use crate::columns::fieldless;
 use strandline_columns::types::{Around, field, list, map, names};
 
 const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
@@ -62,7 +63,7 @@ fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, aro
                 Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
                 Some(Special::Wrapper(scalar)) => scalar_type(scalar),
                 Some(Special::Json) => DataType::Utf8,
-                None if schema.fields(name, message).next().is_none() => DataType::Boolean,
+                None if schema.fields(name, message).next().is_none() => fieldless(DataType::Boolean),
                 None => around.column(name, message.fields.len(), |around| {
                     DataType::Struct(fields_of(schema, name, message, around))
                 }),
