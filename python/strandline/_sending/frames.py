@@ -100,9 +100,10 @@ class _Columns:
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     return single(cells, True)
         elif self.value_format != "json":
+            typed = Typed(self.is_json, nan_is_null=of_pandas, decodes_names=of_pandas or not self.is_json)
             try:
                 is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_size))
-                column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
+                column = typed.column(cells, is_mixed or has_inexact_integers(cells))
             except (pa.ArrowException, TypeError, ValueError) as error:
                 if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
                     raise ValueError(f"column {name!r}: {error}") from error
@@ -112,7 +113,7 @@ class _Columns:
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
             self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
             return column
-        return pa.array(self.texts(cells, name), pa.large_string())
+        return pa.array(self.texts(cells, name, "pandas" if of_pandas else "value"), pa.large_string())
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
         """Return whether the cells of a key or of a query's column get one type of Arrow.
@@ -133,10 +134,10 @@ class _Columns:
         merges = not self.is_json or any(isinstance(it, float) and not math.isfinite(it) for it in cells)
         return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
 
-    def texts(self, cells: list[Any], name: str) -> list[str | None]:
+    def texts(self, cells: list[Any], name: str, style: str = "value") -> list[str | None]:
         """Return objects as JSON. Avro and Protobuf get strings without their quotes."""
         try:
-            texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
+            texts = _json_texts(cells, "key" if name in self.keys else style, self.allow_nan and self.is_field(name))
         except TypeError as error:
             raise ValueError(f"column {name!r}: {error}") from error
         if self.is_json or name in self.keys:

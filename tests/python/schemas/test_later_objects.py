@@ -214,3 +214,28 @@ def test_a_name_as_bytes_in_some_dicts_and_as_text_in_others_keeps_its_values(to
 def test_a_dict_with_one_name_as_bytes_and_as_text_is_refused(topic: Subject, form: str) -> None:
     with pytest.raises(ValueError, match="'id' both as text and as bytes"):
         send(topic, form, [{"id": 0}], [{"id": 1, b"id": 2}])
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.parametrize("place", [lambda it: it, lambda it: [it], lambda it: {"in": it}])
+def test_an_empty_first_dict_leaves_later_ones_structs(
+    topic: Subject, form: str, place: Callable[[object], object]
+) -> None:
+    assert send(topic, form, [place({})], [place({"a": 1})]) == [place({"a": None}), place({"a": 1})]
+
+
+def test_a_decimal_with_more_digits_than_the_first_stays_a_number(topic: Subject) -> None:
+    prices = [Decimal(10), Decimal("9.99")]
+    assert send(topic, "json-schema", prices[:1], prices[1:]) == prices
+    assert send(topic, "json-schema", topic.scan().to_polars()["x"]) == prices * 2
+
+
+def test_a_hash_among_the_objects_of_polars_keeps_its_digits_in_avro(topic: Subject) -> None:
+    assert send(topic, "avro", pl.Series([np.uint64(2**63)], dtype=pl.Object)) == [str(2**63)]
+
+
+@pytest.mark.parametrize("form", ["json", "json-schema"])
+def test_bytes_as_names_in_pandas_are_text_as_for_pyarrow(topic: Subject, form: str) -> None:
+    frame = pd.DataFrame([{"x": {b"a": [{"é".encode(): 1}]}}])
+    topic.producer.send_table(topic.topic, frame, value_format=form)
+    assert topic.messages()[0].value.endswith('{"x":{"a":[{"é":1}]}}'.encode())
