@@ -327,7 +327,13 @@ class Typed:
             rows.setdefault(kind, []).append(row)
         named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
         special = {name: rows.pop(kind) for name, kind in named if kind in rows}
-        may_be_text |= object in rows or any(type(cells[row]) is int for row in rows.get("uint64", ()))
+        may_be_text |= object in rows
+        if "uint64" in rows:
+            integers = [*rows["uint64"], *rows.get(int, ())]
+            if all(type(cells[row]).__name__.startswith("uint") for row in integers):
+                rows["uint64"] += rows.pop(int, ())
+            else:
+                may_be_text = True
         _merge_dicts(rows)
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
