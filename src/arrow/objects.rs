@@ -49,7 +49,9 @@ impl ObjectRecipe {
 
     /// Returns the same recipe with the id of a schema in front.
     pub(super) fn with_schema(self, framing: Framing) -> ObjectRecipe {
-        ObjectRecipe { format: Format { refuses_infinity: true, ..self.format }, framing: Some(framing), ..self }
+        let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
+        let format = Format { refuses_infinity: true, ..self.format };
+        ObjectRecipe { format, framing: Some(framing), warning, ..self }
     }
 }
 

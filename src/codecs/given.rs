@@ -19,6 +19,8 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
 pub(crate) const NAN: &str = "nan";
+/// The child of a union that has no cells, and only makes text of a new field.
+pub(crate) const TEXT: &str = "text";
 
 /// Returns whether a column was made of Python's objects. Its texts are `LargeUtf8`, so `Utf8` in its merged type is a conflict.
 pub(crate) fn has_objects(column: &Field) -> bool {

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use strandline_columns::MANY_FIELDS;
 use strandline_registry::json::Node;
 
+use crate::given::TEXT;
 use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 
@@ -47,7 +48,8 @@ fn of_kinds(column: &Field) -> Value {
     let mut schema = value_schema(column);
     match column.data_type() {
         DataType::Union(kinds, _) => {
-            return kinds.iter().fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
+            let present = kinds.iter().filter(|(_, kind)| kind.name() != TEXT);
+            return present.fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
         }
         // DuckDB has durations as intervals, whose text would make text of the earlier ones.
         DataType::Interval(_) => return json!({"type": "null"}),

@@ -6,17 +6,19 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::{DataType, Field, FieldRef, Fields};
+use serde_json::{Map, Value};
 use strandline_registry::json::JsonSchema;
 
 use crate::decoded::VALUE;
 use crate::json_schema::{described, is_single, is_untyped};
 use strandline_columns::data;
-use strandline_columns::types::marked;
-use strandline_columns::types::pair_of;
+use strandline_columns::types::{by_name, flat, item_of, marked, pair_of};
 use strandline_json::raw;
 
 /// The key of a mark in the metadata of a column.
 const KEY: &str = "strandline.json";
+/// The key of a column's [`places`] under the newest schema of its scan. They hold for the records of all versions.
+const PLACES: &str = "strandline.json.places";
 /// As [`Mark::Untyped`], in a scan without a schema. It is no [`Mark`], because none of that scan's texts can be restored.
 const INFERRED: &str = "inferred";
 
@@ -50,9 +52,46 @@ impl Mark {
     }
 }
 
+/// Returns where a column has the text of any JSON value: `true` for the column itself, an object for the fields of a struct,
+/// and a list for items or the values of a map. `kind` is the [`described`] type of its schema.
+fn places(kind: &DataType, column: &DataType) -> Option<Value> {
+    match (kind, &flat(column)) {
+        (DataType::Utf8, column) => column.is_string().then_some(Value::Bool(true)),
+        (DataType::Struct(known), DataType::Struct(columns)) => {
+            let indexes = by_name(known);
+            let each = columns.iter().filter_map(|it| {
+                Some((it.name().clone(), places(known[*indexes.get(it.name().as_str())?].data_type(), it.data_type())?))
+            });
+            Some(each.collect::<Map<_, _>>()).filter(|each| !each.is_empty()).map(Value::Object)
+        }
+        (DataType::List(item), column) => Some([places(item.data_type(), item_of(column)?.data_type())?].into()),
+        (kind, column) => Some([places(pair_of(kind)?.1, pair_of(column)?.1)?].into()),
+    }
+}
+
+/// Returns the [`places`] of columns by their names. With `is_alone`, a column has whole values.
+pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bool) -> Value {
+    let kind = described(schema);
+    match is_alone {
+        true => columns.iter().map(|it| (it.name().clone(), places(&kind, it.data_type()))).collect(),
+        false => places(&kind, &DataType::Struct(columns.clone())).unwrap_or_default(),
+    }
+}
+
+/// Returns the [`places`] with which a scan has marked a column.
+pub(crate) fn places_of(column: &Field) -> Option<Value> {
+    serde_json::from_str(column.metadata().get(PLACES)?).ok()
+}
+
 /// Returns a warning if a column has the text of values whose types are lost.
 pub fn warning(column: &Field) -> Option<String> {
-    [Mark::Untyped.name(), INFERRED].contains(&column.metadata().get(KEY)?.as_str()).then(|| {
+    warning_unless_restored(column, &Value::Null)
+}
+
+/// Returns the [`warning`] for a column whose text is written as JSON at the [`places`] in `restored`.
+pub(crate) fn warning_unless_restored(column: &Field, restored: &Value) -> Option<String> {
+    let is_untyped = [Mark::Untyped.name(), INFERRED].contains(&column.metadata().get(KEY)?.as_str());
+    (is_untyped || places_of(column).is_some_and(|own| own != *restored)).then(|| {
         format!(
             "column {:?} has values of several types as text, because its scan has no type for them. They \
              were written as strings: to keep their types, copy the records as bytes",
@@ -63,7 +102,7 @@ pub fn warning(column: &Field) -> Option<String> {
 
 /// Returns metadata with only the mark of a column.
 pub fn metadata(column: &Field) -> HashMap<String, String> {
-    column.metadata().get(KEY).map(|mark| (KEY.to_owned(), mark.clone())).into_iter().collect()
+    [KEY, PLACES].into_iter().filter_map(|key| Some((key.to_owned(), column.metadata().get(key)?.clone()))).collect()
 }
 
 /// Returns the columns of a scan without a schema, with a mark on those that have values of several types as text.
@@ -95,7 +134,7 @@ impl Marks {
         }
     }
 
-    /// Returns the columns of these schemas with their marks.
+    /// Returns the columns of these schemas, of which the newest is the last, with their marks.
     pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema]) -> Fields {
         let mut names = HashSet::new();
         for schema in schemas {
@@ -117,8 +156,15 @@ impl Marks {
             (VALUE, false, true) if may_be_whole() => Some(Mark::Text),
             _ => names.contains(name).then_some(Mark::Text),
         };
+        let places = schemas.last().map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
-            Some(mark) => marked(column.name(), column.data_type().clone(), KEY, mark.name()),
+            Some(mark) => {
+                let mut field = Field::clone(&marked(column.name(), column.data_type().clone(), KEY, mark.name()));
+                if let Some(own) = places.get(column.name()).filter(|own| !own.is_null()) {
+                    field.metadata_mut().insert(PLACES.to_owned(), own.to_string());
+                }
+                field.into()
+            }
             None => column.clone(),
         };
         columns.iter().map(put).collect()

@@ -11,10 +11,12 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::{DataType, Fields};
+use serde_json::Value;
 use strandline_registry::json::JsonSchema;
 use strandline_registry::json::validate::Validator;
 
 use crate::decoded::VALUE;
+use crate::json_schema::marks::places_of;
 use crate::json_schema::{STRING, described, is_untyped};
 use strandline_columns::column_name;
 use strandline_columns::types::pair_of;
@@ -31,6 +33,27 @@ enum Expected {
     Object(HashMap<String, Expected>, bool),
     List(Box<Expected>),
     Map(Box<Expected>),
+}
+
+impl Expected {
+    /// Expects any value at the places with which a scan has marked a column.
+    fn allow_any(&mut self, places: &Value) {
+        match (&*self, places) {
+            (_, Value::Bool(_)) => *self = Expected::Any,
+            (Expected::Typed, Value::Array(_)) => *self = Expected::List(Box::new(Expected::Typed)),
+            (Expected::Typed, _) => *self = Expected::Object(HashMap::new(), false),
+            _ => {}
+        }
+        match (self, places) {
+            (Expected::List(inner) | Expected::Map(inner), Value::Array(_)) => inner.allow_any(&places[0]),
+            (Expected::Object(fields, _), Value::Object(each)) => {
+                for (name, places) in each {
+                    fields.entry(name.clone()).or_insert(Expected::Typed).allow_any(places);
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// How the values of one schema are prepared.
@@ -100,8 +123,16 @@ impl Preparer {
         each.filter(|(_, expected)| !matches!(expected, Expected::Typed)).collect()
     }
 
-    /// Makes it look only at the fields with these columns.
+    /// Makes it look only at the fields with these columns, and quote strings as the newest version of their scan does.
     pub(crate) fn select(&mut self, columns: &Fields) {
+        for (name, places) in columns.iter().filter_map(|it| Some((it.name(), places_of(it)?))) {
+            self.quotes = true;
+            match self.alone {
+                None => self.root.allow_any(&Value::from_iter([(name.clone(), places)])),
+                Some(alone) if alone == name => self.root.allow_any(&places),
+                Some(_) => {}
+            }
+        }
         if let (Expected::Object(fields, _), None) = (&mut self.root, self.alone) {
             let names: HashSet<&String> = columns.iter().map(|column| column.name()).collect();
             fields.retain(|name, _| names.contains(name));

@@ -34,9 +34,10 @@ use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::check_registers;
 use crate::decoded::VALUE;
-use crate::given::{has_objects, has_union, is_empty, may_be_text, merged_field};
+use crate::given::{TEXT, has_objects, has_union, is_empty, may_be_text, merged_field};
 use crate::json_schema;
 use crate::json_schema::inferred::{mark, widened};
+use crate::json_schema::marks::{places_by_name, warning_unless_restored};
 pub use crate::json_schema::scanned::Top;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, MAP, exact_name};
@@ -58,6 +59,8 @@ pub struct Framing {
     pub(crate) checked: Option<Arc<Parsed>>,
     /// What a row becomes.
     pub top: Top,
+    /// The warning about the first column that a scan will not return as it was given.
+    pub warning: Option<String>,
 }
 
 /// Returns the framing with the id of a schema that these columns fit, which is registered if there is none.
@@ -122,7 +125,8 @@ pub async fn framing(
         let is_checked = is_loose
             || matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, false).is_empty();
-        Framing { prefix, checked: is_checked.then_some(reader), top }
+        let warning = if let Parsed::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
+        Framing { prefix, checked: is_checked.then_some(reader), top, warning }
     };
     let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
@@ -144,6 +148,20 @@ pub async fn framing(
     }
     check_registers(registry, &subject, &misfit)?;
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
+}
+
+/// Returns [`Framing::warning`].
+fn warning(schema: &JsonSchema, columns: &[&Field], top: Top) -> Option<String> {
+    let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), top.is_alone());
+    // A column of several kinds is only validated, which does not show what its strings mean.
+    let of_strings = |column: &Field| {
+        let DataType::Union(kinds, _) = column.data_type() else { return None };
+        let known = parts(schema, inner(&parts(schema, schema.root()), |part| &part["properties"][column.name()])?);
+        let made = kinds.iter().filter(|(_, it)| it.name() != TEXT).map(|(_, it)| value_schema(it));
+        let problem = made.filter(|it| types(it).eq(["string"])).find_map(|it| check_strings(&known, &it).err())?;
+        Some(format!("some values of column {:?} will be read with another type, because {problem}", column.name()))
+    };
+    columns.iter().find_map(|it| warning_unless_restored(it, &restored[it.name()]).or_else(|| of_strings(it)))
 }
 
 /// Returns whether the type of a column is only what Python's objects have in common.

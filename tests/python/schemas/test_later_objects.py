@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime as dt
+import enum
 import itertools
 import json
 import math
@@ -239,3 +241,40 @@ def test_bytes_as_names_in_pandas_are_text_as_for_pyarrow(topic: Subject, form: 
     frame = pd.DataFrame([{"x": {b"a": [{"é".encode(): 1}]}}])
     topic.producer.send_table(topic.topic, frame, value_format=form)
     assert topic.messages()[0].value.endswith('{"x":{"a":[{"é":1}]}}'.encode())
+
+
+@pytest.mark.parametrize("place", [lambda it: {"zip": it}, lambda it: [it], lambda it: [{"to": {"zip": it}}]])
+@pytest.mark.parametrize("days", [["10115", 10117], ["true", "x", False], [{"a": "5"}, {"a": 5}, {"a": "5"}, 7]])
+@pytest.mark.filterwarnings("ignore:the text")
+def test_a_string_has_one_text_under_all_versions_and_is_sent_back_as_it_was(
+    topic: Subject, place: Callable[[object], object], days: list[object]
+) -> None:
+    cells = [*map(place, [*days, days[0]])]
+    read = send(topic, "json-schema", *([cell] for cell in cells))
+    assert read[0] == read[-1]
+    topic.producer.send_table(topic.topic, topic.scan(columns=["x"]), value_format="json-schema")
+    assert [json.loads(message.value[5:])["x"] for message in topic.messages()] == cells * 2
+
+
+@pytest.mark.parametrize("form", ["json", "json-schema", "avro", "protobuf"])
+def test_values_of_any_type_that_another_topic_gets_as_text_warn(new: Callable[[], Subject], form: str) -> None:
+    source, target = new(), new()
+    send(source, "json-schema", ["5", 5])
+    with pytest.warns(UserWarning, match="written as strings"):
+        target.producer.send_table(target.topic, source.scan(columns=["x"]), value_format=form)
+
+
+@pytest.mark.parametrize("own", [DAY, b"a"])
+def test_text_among_the_values_of_a_marked_property_warns(topic: Subject, own: object) -> None:
+    with pytest.warns(UserWarning, match="the column has text, and the schema has"):
+        send(topic, "json-schema", [own], [own, "cafe"])
+
+
+def test_a_dataclass_or_an_enum_that_fits_widens_no_property(topic: Subject) -> None:
+    line, two = dataclasses.make_dataclass("Line", ["n"]), enum.Enum("Count", {"TWO": 2})(2)
+    assert send(topic, "json-schema", [{"n": 1}], [{"n": two}], [line(3)]) == [{"n": 1}, {"n": 2}, {"n": 3}]
+
+
+@pytest.mark.parametrize(("small", "read"), [(np.uint64(1), int), (1, str), (-1, str)])
+def test_a_large_hash_beside_a_small_number_fits_protobuf(topic: Subject, small: object, read: type) -> None:
+    assert send(topic, "protobuf", [np.uint64(2**63), small]) == [read(2**63), read(small)]
