@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::messages::offset_commit::{
@@ -23,6 +23,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
+use super::metadata::ClusterView;
 use super::network::{MetadataScope, Network, Purpose};
 use super::trouble::{self, EARLY, MISSING};
 
@@ -39,7 +40,7 @@ pub const LATEST_TIERED: Timestamp = -5;
 /// Requests the first offset that is not in an object store yet.
 pub const EARLIEST_PENDING_UPLOAD: Timestamp = -6;
 
-/// Later versions commit and fetch offsets by topic id instead of by name; this one is sufficient.
+/// Later versions commit and fetch offsets by topic id instead of by name.
 const COMMIT_BY_NAME: i16 = 9;
 /// The first version of OffsetFetch that can wait for open transactions.
 const STABLE: i16 = 7;
@@ -64,12 +65,14 @@ pub struct CommittedOffset {
     pub leader_epoch: LeaderEpoch,
     /// The committer's metadata.
     pub metadata: String,
+    /// The topic that it was read from; [`Uuid::ZERO`] for the topic that has the name at the time of the commit.
+    pub topic_id: Uuid,
 }
 
 impl CommittedOffset {
     /// Creates a committed offset without metadata.
     pub fn new(offset: Offset) -> CommittedOffset {
-        CommittedOffset { offset, leader_epoch: -1, metadata: String::new() }
+        CommittedOffset { offset, leader_epoch: -1, metadata: String::new(), topic_id: Uuid::ZERO }
     }
 }
 
@@ -457,13 +460,30 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
         check(code, || format!("offset of group {group} in {partition}"))?;
         if offset >= 0 {
             let metadata = metadata.map(String::from).unwrap_or_default();
-            found.insert(partition, CommittedOffset { offset, leader_epoch, metadata });
+            found.insert(partition, CommittedOffset { offset, leader_epoch, metadata, topic_id: Uuid::ZERO });
         }
     }
     Ok(found)
 }
 
-/// Commits offsets, without retries.
+/// Returns the offsets without those of topics that were created again. They would skip records of the new topics.
+pub fn of_current_topics(
+    view: &ClusterView,
+    mut offsets: HashMap<TopicPartition, CommittedOffset>,
+) -> HashMap<TopicPartition, CommittedOffset> {
+    offsets.retain(|partition, offset| {
+        let is_current =
+            offset.topic_id.is_zero() || [offset.topic_id, Uuid::ZERO].contains(&view.topic_id(&partition.topic));
+        if !is_current {
+            tracing::info!(%partition, "the topic was created again, so the offset of the old one is not committed");
+        }
+        is_current
+    });
+    offsets
+}
+
+/// Commits the offsets [of current topics](of_current_topics), without retries. The metadata may be old, so a broker that
+/// takes topic ids checks them too.
 ///
 /// # Errors
 /// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
@@ -474,6 +494,8 @@ pub fn commit_once<'a>(
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
+        let view = network.view();
+        let offsets = &of_current_topics(&view, offsets.clone());
         if offsets.is_empty() {
             return Ok(());
         }
@@ -483,12 +505,21 @@ pub fn commit_once<'a>(
             .connection_for(coordinator, Purpose::Group)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
-        let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME)?;
-        let request = commit_request(committer, offsets, version);
-        let response = connection
+        let read = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
+        let read: HashMap<&str, Uuid> = read.map(|(name, offset)| (name.topic.as_str(), offset.topic_id)).collect();
+        let id_of = |topic: &str| read.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
+        let by_id = !read.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
+        let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME + i16::from(by_id))?;
+        let mut request = commit_request(committer, offsets, version);
+        request.topics.iter_mut().for_each(|topic| topic.topic_id = id_of(&topic.name));
+        let mut response = connection
             .call_at(&request, version, network.config().request_timeout)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
+        let names: HashMap<Uuid, &Str> = request.topics.iter().map(|topic| (topic.topic_id, &topic.name)).collect();
+        for topic in response.topics.iter_mut().filter(|topic| topic.name.is_empty()) {
+            topic.name = names.get(&topic.topic_id).copied().cloned().unwrap_or_default();
+        }
         check_committed(group, &response).inspect_err(|error| forget_if_moved(network, group, error))
     })
 }
@@ -531,7 +562,12 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
     for topic in &response.topics {
         for answer in &topic.partitions {
             let (name, index) = (&topic.name, answer.partition_index);
-            check(answer.error_code, || format!("commit of group {group} in {name}-{index}"))?;
+            // The error of a deleted topic does not depend on the version of the request.
+            let code = match answer.error_code {
+                ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                code => code,
+            };
+            check(code, || format!("commit of group {group} in {name}-{index}"))?;
         }
     }
     Ok(())

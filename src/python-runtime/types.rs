@@ -88,6 +88,6 @@ impl<'py> FromPyObject<'_, 'py> for Commit {
             return Ok(Commit(CommittedOffset::new(offset)));
         }
         let (offset, metadata, epoch): (Offset, String, Option<LeaderEpoch>) = object.extract()?;
-        Ok(Commit(CommittedOffset { offset, metadata, leader_epoch: epoch.unwrap_or(-1) }))
+        Ok(Commit(CommittedOffset { metadata, leader_epoch: epoch.unwrap_or(-1), ..CommittedOffset::new(offset) }))
     }
 }

@@ -168,6 +168,10 @@ impl Follow {
                 self.commit_quietly().await?;
             }
             self.given_up();
+            // The last poll may have gathered rows of a topic that was created again.
+            if self.consumer.network().view().topics.contains_key(&self.topic) {
+                self.look_at_topic()?;
+            }
             let deadline = timeout.map(|timeout| self.now() + timeout);
             loop {
                 self.place().await?;
@@ -401,8 +405,8 @@ impl Follow {
         self.notices.add(notices);
         for batch in self.gathered.take(made.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
-            let leader_epoch = batch.leader_epoch();
-            let committed = CommittedOffset { leader_epoch, ..CommittedOffset::new(batch.next_offset()) };
+            let (leader_epoch, topic_id) = (batch.leader_epoch(), self.topic_id);
+            let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };
             self.given.insert(TopicPartition::clone(batch.partition()), committed);
         }
         Ok(made)

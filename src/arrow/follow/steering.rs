@@ -32,7 +32,7 @@ impl Follow {
             self.unplaced.retain(|other| *other != name);
             self.begun.insert(*partition);
             self.positions.insert(*partition, *offset);
-            self.given.insert(name, CommittedOffset::new(*offset));
+            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
             Ok(())
         })
     }
@@ -91,7 +91,7 @@ impl Follow {
                 "the stream commits its offsets itself, also those of aborted transactions: create it with commit=False",
             ));
         }
-        Ok((committer, self.given.clone()))
+        Ok((committer, self.consumer.offsets_to_send(self.given.clone())))
     }
 
     fn named(&self, partition: i32) -> TopicPartition {

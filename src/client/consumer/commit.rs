@@ -1,7 +1,8 @@
 //! A consumer's commits: by the caller, in regular intervals, and before partitions are revoked.
 //!
 //! A member's commits have its identity, so that the coordinator refuses those of a member that it has removed. There is
-//! one commit at a time, so that an older one cannot arrive after a newer one.
+//! one commit at a time, so that an older one cannot arrive after a newer one. An offset is committed only to the topic
+//! that it was read from, not to a later one with the same name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,14 +17,16 @@ use super::group::{Group, Link};
 use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
 
+type Offsets = HashMap<TopicPartition, CommittedOffset>;
+
 /// The caller's last commits with metadata. A commit of the same offset by the consumer itself keeps the metadata.
-pub(super) type Notes = HashMap<TopicPartition, CommittedOffset>;
+pub(super) type Notes = Offsets;
 
 /// Returns the positions to commit.
 fn with_notes(positions: impl Iterator<Item = (TopicPartition, CommittedOffset)>, notes: &Notes) -> Notes {
     let noted = |(partition, position): (TopicPartition, CommittedOffset)| {
         let note = notes.get(&partition).filter(|note| note.offset == position.offset);
-        let position = note.cloned().unwrap_or(position);
+        let position = CommittedOffset { topic_id: position.topic_id, ..note.cloned().unwrap_or(position) };
         (partition, position)
     };
     positions.map(noted).collect()
@@ -146,10 +149,7 @@ impl Consumer {
     /// [`ClientError::Invalid`] without a group; [`strandline_protocol::ErrorCode::ILLEGAL_GENERATION`],
     /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
     /// the partitions belong to another member, or soon will.
-    pub fn commit(
-        &self,
-        offsets: Option<HashMap<TopicPartition, CommittedOffset>>,
-    ) -> impl Future<Output = Result<()>> + Send + use<> {
+    pub fn commit(&self, offsets: Option<Offsets>) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(offsets, false)
     }
 
@@ -158,18 +158,30 @@ impl Consumer {
     ///
     /// # Errors
     /// Those of [`Consumer::commit`].
-    pub fn commit_positions(
-        &self,
-        positions: HashMap<TopicPartition, CommittedOffset>,
-    ) -> impl Future<Output = Result<()>> + Send + use<> {
+    pub fn commit_positions(&self, positions: Offsets) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(Some(positions), true)
+    }
+
+    /// Returns the offsets for a transaction. It commits by name, so only the known metadata can leave out old topics.
+    pub fn offsets_to_send(&self, offsets: Offsets) -> Offsets {
+        offsets::of_current_topics(&self.network.view(), self.with_topic_ids(offsets))
+    }
+
+    /// Gives each offset without a topic id that of the last records of its partition.
+    fn with_topic_ids(&self, mut offsets: Offsets) -> Offsets {
+        let assignment = self.assignment.lock();
+        for (name, offset) in offsets.iter_mut().filter(|(_, offset)| offset.topic_id.is_zero()) {
+            offset.topic_id = assignment.get(name).map_or(offset.topic_id, |partition| partition.read_from);
+        }
+        offsets
     }
 
     fn commit_with(
         &self,
-        offsets: Option<HashMap<TopicPartition, CommittedOffset>>,
+        offsets: Option<Offsets>,
         keeps_notes: bool,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
+        let offsets = offsets.map(|offsets| self.with_topic_ids(offsets));
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
         let (network, config) = (self.network.clone(), self.config.clone());

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::subscription::Position;
@@ -26,6 +26,17 @@ impl Consumer {
             return Err(ClientError::invalid(format!("the offset is {offset}: it must be at least 0")));
         }
         self.set_place(partition, Position::At(offset))
+    }
+
+    /// Goes back to a record that was returned. Unlike after a seek, the position belongs to the topic of that record.
+    /// A partition that is not assigned belongs to another member, and is ignored.
+    pub fn rewind(&mut self, name: &TopicPartition, offset: Offset) {
+        let mut assignment = self.assignment.lock();
+        assignment.seek(name, Position::At(offset));
+        let Some(partition) = assignment.get_mut(name) else { return };
+        partition.topic_id = partition.read_from;
+        drop(assignment);
+        self.fetcher.drive();
     }
 
     /// Continues at the first available record; without partitions, in all.
@@ -63,9 +74,10 @@ impl Consumer {
 
     fn set_place(&mut self, partition: &TopicPartition, place: Position) -> Result<()> {
         self.check_open()?;
-        if !self.assignment.lock().seek(partition, place) {
-            return Err(not_assigned(partition));
-        }
+        let mut assignment = self.assignment.lock();
+        assignment.seek(partition, place);
+        assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?.read_from = Uuid::ZERO;
+        drop(assignment);
         self.fetcher.drive();
         Ok(())
     }

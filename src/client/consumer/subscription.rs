@@ -99,7 +99,9 @@ pub(super) struct Partition {
     pub(super) not_before: Duration,
     pub(super) failures: u32,
     /// The topic in which its position was used so far; zero if there is none.
-    topic_id: Uuid,
+    pub(super) topic_id: Uuid,
+    /// The topic of the last records that the caller has received; zero if there are none since its last seek.
+    pub(super) read_from: Uuid,
 }
 
 /// Whether a leader's log diverges from the records that were read.
@@ -161,6 +163,7 @@ impl Assignment {
             preferred: None,
             not_before: Duration::ZERO,
             topic_id: Uuid::ZERO,
+            read_from: Uuid::ZERO,
             failures: 0,
         });
     }
@@ -259,7 +262,8 @@ impl Assignment {
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, CommittedOffset)> + '_ {
         self.partitions.iter().filter_map(|(name, partition)| {
             let Position::At(offset) = partition.place else { return None };
-            let committed = CommittedOffset { offset, leader_epoch: partition.leader_epoch, metadata: String::new() };
+            let Partition { leader_epoch, topic_id, .. } = *partition;
+            let committed = CommittedOffset { offset, leader_epoch, metadata: String::new(), topic_id };
             Some((name.clone(), committed))
         })
     }
@@ -285,7 +289,7 @@ impl Assignment {
                 if let Some(batch) = fetched.take(left) {
                     left -= batch.len();
                     partition.place = Position::At(batch.next_offset());
-                    partition.leader_epoch = batch.leader_epoch();
+                    (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
                     taken.push(batch);
                 }
                 if fetched.is_empty() {

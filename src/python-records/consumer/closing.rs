@@ -93,8 +93,7 @@ impl Inner {
         }
         self.give_back(reader, None);
         for (name, first) in self.buffer.lock().end_subscription() {
-            // A partition that is no longer assigned belongs to another member.
-            let _ = reader.seek(&name, first.offset);
+            reader.rewind(&name, first.offset);
         }
         auto_commit
     }

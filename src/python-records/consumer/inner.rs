@@ -332,8 +332,7 @@ impl Inner {
         let mut buffer = self.buffer.lock();
         for (name, (place, _)) in buffer.places() {
             if partitions.is_none_or(|these| these.contains(&name)) {
-                // A partition that is no longer assigned belongs to another member.
-                let _ = reader.seek(&name, place.offset);
+                reader.rewind(&name, place.offset);
                 buffer.forget(std::slice::from_ref(&name));
             }
         }

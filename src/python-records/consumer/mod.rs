@@ -195,7 +195,7 @@ pub fn group_offsets(
                           enable_auto_commit=False";
             return Err(ClientError::invalid(advice));
         }
-        Ok((committer, offsets.unwrap_or_else(|| inner.handed_out(&reader))))
+        Ok((committer, reader.offsets_to_send(offsets.unwrap_or_else(|| inner.handed_out(&reader)))))
     })
 }
 

@@ -130,8 +130,7 @@ impl Inner {
     /// Sets the positions, and drops the fetched messages of these partitions.
     fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<Named, Offset>) {
         for (Named(name), offset) in positions {
-            // A partition that is no longer assigned belongs to another member.
-            let _ = reader.seek(&name, offset);
+            reader.rewind(&name, offset);
             self.buffer.lock().forget(std::slice::from_ref(&name));
         }
     }

@@ -1,0 +1,96 @@
+"""An offset is committed only to the topic that it was read from, not to a later topic with the same name."""
+
+import contextlib
+from collections.abc import Callable
+
+import pytest
+
+import strandline as sl
+from support.waiting import until
+
+SETTINGS = {"auto_offset_reset": "earliest", "allow_auto_create_topics": False, "auto_commit_interval_ms": 3_600_000}
+COMMITS: dict[str, Callable[[sl.Consumer, sl.Message], object]] = {
+    "close": lambda consumer, _: consumer.close(),
+    "unsubscribe": lambda consumer, _: consumer.unsubscribe(),
+    "positions": lambda consumer, _: consumer.commit(),
+    "message": lambda consumer, message: consumer.commit(message),
+    "number": lambda consumer, message: consumer.commit({(message.topic, 0): message.offset + 1}),
+}
+
+
+def fill(cluster: sl.Cluster, name: str, partition: int = 0) -> None:
+    with cluster.producer() as producer:
+        producer.send_table(name, [{"n": n} for n in range(5)], partition=partition)
+
+
+def recreate(cluster: sl.Cluster, name: str) -> None:
+    cluster.topic(name).delete()
+    cluster.create_topic(name)
+    fill(cluster, name)
+
+
+def skipped(cluster: sl.Cluster, name: str) -> int:
+    """Return how many records the next member of the group would leave out."""
+    return sum(it.offset for it in cluster.admin().list_offsets(name).values())
+
+
+@pytest.mark.parametrize("count", [2, 5])
+@pytest.mark.parametrize("how", COMMITS)
+def test_a_consumer_commits_nothing_to_the_new_topic(
+    cluster: sl.Cluster, topic: sl.Topic, how: str, count: int
+) -> None:
+    fill(cluster, topic.name)
+    with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
+        messages = [next(consumer) for _ in range(count)]
+        recreate(cluster, topic.name)
+        COMMITS[how](consumer, messages[-1])
+        assert skipped(cluster, topic.name) == 0
+
+
+def test_a_lost_partition_does_not_hold_up_the_commit_of_other_topics(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    cluster.create_topic("shrinking", partitions=2)
+    fill(cluster, "shrinking", partition=1)
+    fill(cluster, topic.name)
+    with cluster.consumer("shrinking", topic.name, group_id=topic.name, **SETTINGS) as consumer:
+        assert len([next(consumer) for _ in range(10)]) == 10
+        recreate(cluster, "shrinking")
+        consumer.commit()
+        assert skipped(cluster, topic.name) == 5
+
+
+def test_the_records_of_the_new_topic_are_committed(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic.name)
+    with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
+        offsets = [next(consumer).offset for _ in range(5)]
+        recreate(cluster, topic.name)
+        consumer.commit(next(consumer))
+        assert (offsets[-1], skipped(cluster, topic.name)) == (4, 1)
+
+
+def test_a_transaction_commits_nothing_to_a_topic_that_is_known_to_be_new(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic.name)
+    consumer = cluster.consumer(topic.name, group_id=topic.name, enable_auto_commit=False, **SETTINGS)
+    with consumer, cluster.producer(transactional_id=topic.name) as producer:
+        next(consumer)
+        recreate(cluster, topic.name)
+        consumer.commit()
+        with producer.transaction() as transaction:
+            transaction.send_offsets(consumer)
+        assert consumer.committed() in ({}, {(topic.name, 0): None})
+
+
+def test_a_stream_neither_commits_to_the_new_topic_nor_reads_it(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    def has_ended() -> bool:
+        with contextlib.suppress(sl.KafkaError):
+            assert stream.poll(0.1) is None
+            return False
+        return True
+
+    fill(cluster, topic.name)
+    with topic.stream("earliest", group_id=topic.name, max_wait=0, commit=False) as stream:
+        assert next(stream).num_rows == 5
+        recreate(cluster, topic.name)
+        until("the stream ends", has_ended)
+        assert all(has_ended() for _ in range(5))
+        stream.commit()
+    assert skipped(cluster, topic.name) == 0
