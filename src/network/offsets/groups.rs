@@ -1,0 +1,346 @@
+//! Fetches and commits the offsets of groups.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
+};
+use strandline_protocol::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, OffsetFetchResponse,
+};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::retrying;
+use crate::metadata::ClusterView;
+use crate::network::{MetadataScope, Network, Purpose};
+
+/// Later versions commit and fetch offsets by topic id instead of by name.
+const COMMIT_BY_NAME: i16 = 9;
+/// The first version of OffsetFetch that can wait for open transactions.
+const STABLE: i16 = 7;
+
+/// A committed offset of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommittedOffset {
+    /// The next offset to read.
+    pub offset: Offset,
+    /// The epoch of the leader that wrote the record before it; -1 if it is not known.
+    pub leader_epoch: LeaderEpoch,
+    /// The committer's metadata.
+    pub metadata: String,
+    /// The topic that it was read from; [`Uuid::ZERO`] for the topic that has the name at the time of the commit.
+    pub topic_id: Uuid,
+}
+
+impl CommittedOffset {
+    /// Creates a committed offset without metadata.
+    pub fn new(offset: Offset) -> CommittedOffset {
+        CommittedOffset { offset, leader_epoch: -1, metadata: String::new(), topic_id: Uuid::ZERO }
+    }
+}
+
+/// The identity of a commit: a member of a group, or a client outside the membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committer {
+    /// The group.
+    pub group: String,
+    /// Its generation; -1 without a membership.
+    pub generation: i32,
+    /// The member's id; empty without a membership.
+    pub member_id: String,
+    /// `group.instance.id`
+    pub instance_id: Option<String>,
+}
+
+impl Committer {
+    /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
+    pub fn anyone(group: impl Into<String>) -> Committer {
+        Committer { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
+    }
+}
+
+/// Returns the committed offsets of a group, for these partitions or for all. With `stable` it waits for offsets that
+/// an open transaction is about to commit, so that no record of it is read twice.
+///
+/// # Errors
+/// The error of the group, or of the first partition.
+pub fn committed<'a>(
+    network: &'a Network,
+    group: &'a str,
+    partitions: Option<&'a [TopicPartition]>,
+    stable: bool,
+    within: Duration,
+) -> BoxFuture<'a, Result<HashMap<TopicPartition, CommittedOffset>>> {
+    Box::pin(async move { retrying(network, within, || committed_once(network, group, partitions, stable)).await })
+}
+
+async fn committed_once(
+    network: &Network,
+    group: &str,
+    partitions: Option<&[TopicPartition]>,
+    stable: bool,
+) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+    let coordinator = network.coordinator(group).await?;
+    let connection =
+        network.connection_for(coordinator, Purpose::Group).await.inspect_err(|_| network.forget_coordinator(group))?;
+    let version = connection.version_up_to(ApiKey::OffsetFetch, COMMIT_BY_NAME)?;
+    let request = committed_request(group, partitions, stable, version);
+    let response = connection
+        .call_at(&request, version, network.config().request_timeout)
+        .await
+        .inspect_err(|_| network.forget_coordinator(group))?;
+    read_committed(group, response).inspect_err(|error| forget_if_moved(network, group, error))
+}
+
+/// Returns the request for the committed offsets of a group, for these partitions or for all.
+pub fn committed_request(
+    group: &str,
+    partitions: Option<&[TopicPartition]>,
+    stable: bool,
+    version: i16,
+) -> OffsetFetchRequest {
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for partition in partitions.unwrap_or_default() {
+        topics.entry(&partition.topic).or_default().push(partition.partition);
+    }
+    if version >= 8 {
+        let topics = topics.into_iter().map(|(name, partition_indexes)| OffsetFetchRequestTopics {
+            name: name.into(),
+            partition_indexes,
+            ..Default::default()
+        });
+        let topics = partitions.is_some().then(|| topics.collect());
+        let group = OffsetFetchRequestGroup { group_id: group.into(), topics, ..Default::default() };
+        OffsetFetchRequest { groups: vec![group], require_stable: stable, ..Default::default() }
+    } else {
+        let topics = topics
+            .into_iter()
+            .map(|(name, partition_indexes)| OffsetFetchRequestTopic { name: name.into(), partition_indexes });
+        let topics = partitions.is_some().then(|| topics.collect());
+        OffsetFetchRequest {
+            group_id: group.into(),
+            topics,
+            require_stable: stable && version >= STABLE,
+            ..Default::default()
+        }
+    }
+}
+
+/// Returns the committed offsets in a response.
+///
+/// # Errors
+/// The error of the group, or of the first partition.
+pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+    let mut code = response.error_code;
+    let mut answers: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
+    for topic in response.topics {
+        for p in topic.partitions {
+            let name = topic.name.clone();
+            let epoch = p.committed_leader_epoch;
+            answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+        }
+    }
+    for group in response.groups {
+        code = group.error_code;
+        for topic in group.topics {
+            for p in topic.partitions {
+                let name = topic.name.clone();
+                let epoch = p.committed_leader_epoch;
+                answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+            }
+        }
+    }
+    check(code, || format!("offsets of group {group}"))?;
+    let mut found = HashMap::new();
+    for (topic, partition, offset, leader_epoch, metadata, code) in answers {
+        let partition = TopicPartition::new(topic.to_string(), partition);
+        check(code, || format!("offset of group {group} in {partition}"))?;
+        if offset >= 0 {
+            let metadata = metadata.map(String::from).unwrap_or_default();
+            found.insert(partition, CommittedOffset { offset, leader_epoch, metadata, topic_id: Uuid::ZERO });
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the offsets without those of topics that were created again. They would skip records of the new topics.
+pub fn of_current_topics(
+    view: &ClusterView,
+    mut offsets: HashMap<TopicPartition, CommittedOffset>,
+) -> HashMap<TopicPartition, CommittedOffset> {
+    offsets.retain(|partition, offset| {
+        let is_current =
+            offset.topic_id.is_zero() || [offset.topic_id, Uuid::ZERO].contains(&view.topic_id(&partition.topic));
+        if !is_current {
+            tracing::info!(%partition, "the topic was created again, so the offset of the old one is not committed");
+        }
+        is_current
+    });
+    offsets
+}
+
+/// Commits the offsets [of current topics](of_current_topics), without retries. The metadata may be old, so a broker that
+/// takes topic ids checks them too.
+///
+/// # Errors
+/// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
+/// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
+pub fn commit_once<'a>(
+    network: &'a Network,
+    committer: &'a Committer,
+    offsets: &'a HashMap<TopicPartition, CommittedOffset>,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let view = network.view();
+        let offsets = &of_current_topics(&view, offsets.clone());
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let group = committer.group.as_str();
+        let coordinator = network.coordinator(group).await?;
+        let connection = network
+            .connection_for(coordinator, Purpose::Group)
+            .await
+            .inspect_err(|_| network.forget_coordinator(group))?;
+        let read = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
+        let read: HashMap<&str, Uuid> = read.map(|(name, offset)| (name.topic.as_str(), offset.topic_id)).collect();
+        let id_of = |topic: &str| read.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
+        let by_id = !read.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
+        let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME + i16::from(by_id))?;
+        let mut request = commit_request(committer, offsets, version);
+        request.topics.iter_mut().for_each(|topic| topic.topic_id = id_of(&topic.name));
+        let mut response = connection
+            .call_at(&request, version, network.config().request_timeout)
+            .await
+            .inspect_err(|_| network.forget_coordinator(group))?;
+        let names: HashMap<Uuid, &Str> = request.topics.iter().map(|topic| (topic.topic_id, &topic.name)).collect();
+        for topic in response.topics.iter_mut().filter(|topic| topic.name.is_empty()) {
+            topic.name = names.get(&topic.topic_id).copied().cloned().unwrap_or_default();
+        }
+        check_committed(group, &response).inspect_err(|error| forget_if_moved(network, group, error))
+    })
+}
+
+/// Returns the request to commit offsets.
+pub fn commit_request(
+    committer: &Committer,
+    offsets: &HashMap<TopicPartition, CommittedOffset>,
+    version: i16,
+) -> OffsetCommitRequest {
+    let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
+    for (partition, committed) in offsets {
+        topics.entry(&partition.topic).or_default().push(OffsetCommitRequestPartition {
+            partition_index: partition.partition,
+            committed_offset: committed.offset,
+            committed_leader_epoch: committed.leader_epoch,
+            committed_metadata: Some(committed.metadata.as_str().into()),
+        });
+    }
+    let topics = topics.into_iter().map(|(name, partitions)| OffsetCommitRequestTopic {
+        name: name.into(),
+        partitions,
+        ..Default::default()
+    });
+    OffsetCommitRequest {
+        group_id: committer.group.as_str().into(),
+        generation_id_or_member_epoch: committer.generation,
+        member_id: committer.member_id.as_str().into(),
+        group_instance_id: committer.instance_id.as_deref().filter(|_| version >= 7).map(Str::from),
+        topics: topics.collect(),
+        ..Default::default()
+    }
+}
+
+/// Returns the error of the first partition that was not committed.
+///
+/// # Errors
+/// That error.
+pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
+    for topic in &response.topics {
+        for answer in &topic.partitions {
+            let (name, index) = (&topic.name, answer.partition_index);
+            // The error of a deleted topic does not depend on the version of the request.
+            let code = match answer.error_code {
+                ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                code => code,
+            };
+            check(code, || format!("commit of group {group} in {name}-{index}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Commits offsets, with retries until `within` is over. Offsets of a deleted topic fail at once.
+///
+/// # Errors
+/// The errors of [`commit_once`].
+pub fn commit<'a>(
+    network: &'a Network,
+    committer: &'a Committer,
+    offsets: &'a HashMap<TopicPartition, CommittedOffset>,
+    within: Duration,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let topics: Vec<Arc<str>> = {
+            let names: BTreeSet<&str> = offsets.keys().map(|partition| partition.topic.as_str()).collect();
+            names.into_iter().map(Arc::from).collect()
+        };
+        let attempt = || async {
+            let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
+            if error.is_missing_topic() {
+                // The coordinator may not know a new topic yet, so the metadata decides.
+                let view = network.refresh(MetadataScope::Topics(&topics), false).await?;
+                if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
+                    return Ok(Err(error));
+                }
+            }
+            Err(error)
+        };
+        retrying(network, within, attempt).await?
+    })
+}
+
+/// Adds to the error of a member's commit why the coordinator refused it, and what to do.
+pub fn explained(error: ClientError) -> ClientError {
+    let advice = match error.code() {
+        Some(
+            ErrorCode::UNKNOWN_MEMBER_ID
+            | ErrorCode::ILLEGAL_GENERATION
+            | ErrorCode::STALE_MEMBER_EPOCH
+            | ErrorCode::FENCED_MEMBER_EPOCH
+            | ErrorCode::GROUP_ID_NOT_FOUND,
+        ) => {
+            "the group has rebalanced without this consumer, and other members may read its records again. This happens if \
+             it is not polled for max.poll.interval.ms: poll more often, with a lower max.poll.records, or raise it"
+        }
+        Some(ErrorCode::REBALANCE_IN_PROGRESS) => "poll, so that the rebalance can end, and then commit again",
+        _ => return error,
+    };
+    match error {
+        ClientError::Kafka { code, context, message: None } => {
+            ClientError::Kafka { code, context, message: Some(advice.into()) }
+        }
+        other => other,
+    }
+}
+
+/// Converts a coordinator's error code to an error, and removes the coordinator from the cache if the broker is not the
+/// coordinator.
+pub fn group_error(network: &Network, group: &str, code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+    check(code, context).inspect_err(|error| forget_if_moved(network, group, error))
+}
+
+fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+    if code == ErrorCode::NONE { Ok(()) } else { Err(ClientError::kafka(code, context())) }
+}
+
+fn forget_if_moved(network: &Network, group: &str, error: &ClientError) {
+    if matches!(error.code(), Some(ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE)) {
+        network.forget_coordinator(group);
+    }
+}
