@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use strandline_common::ids::ProducerId;
+use strandline_common::ids::{ProducerId, Uuid};
 
 use super::offsets::CommittedOffset;
 use crate::records::Record;
@@ -62,6 +62,13 @@ impl PendingOffsets {
             value.map(|value| Record::Offset { group_id, topic, partition, value: Some(value) })
         };
         places.into_iter().filter(|_| committed).filter_map(record).collect()
+    }
+
+    /// Returns the records that delete the offsets of deleted topics. `is_deleted` checks a topic's name and id.
+    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = Record> {
+        self.producers.values().flatten().filter_map(move |((group_id, topic, partition), offset)| {
+            is_deleted(topic, offset.as_ref()?.topic_id).then(|| Record::offset(group_id, topic, *partition, None))
+        })
     }
 
     /// Returns whether a transaction with an offset of this partition is open.

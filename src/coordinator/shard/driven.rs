@@ -1,7 +1,7 @@
 //! The methods that the runtime calls: the log, the time, and the cluster's metadata.
 
 use bytes::Bytes;
-use strandline_common::ids::{LeaderEpoch, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Timestamp, Uuid};
 use strandline_config::Values;
 use strandline_metadata::{Image, ResourceType, plan};
 use strandline_protocol::{EncodeError, ErrorCode};
@@ -94,11 +94,13 @@ impl Coordinator for GroupShard {
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
         let mut step = Step::default();
-        let records = self.offsets.delete_topics(|name, topic_id| match topic_id.is_zero() {
+        let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
             // An old record does not contain the id of its topic.
             true => deleted.contains(&name) || image.topic(name).is_none(),
             false => image.topic_by_id(topic_id).is_none(),
-        });
+        };
+        let mut records = self.offsets.delete_topics(is_deleted);
+        records.extend(self.pending.delete_topics(is_deleted));
         self.apply_in_pieces(&mut step, records);
         let own = |id: &str| Some((id.to_owned(), self.config.share.with(image.configs(ResourceType::Group, id)?)));
         self.configured_shares = image.configured(ResourceType::Group).filter_map(own).collect();
