@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
 use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::alone::{json_type, single};
-use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -95,6 +95,7 @@ impl Body {
 
 /// The records of one fetched batch that the consumer will return.
 pub struct MessageBatch {
+    topic_id: Uuid,
     partition: Arc<TopicPartition>,
     leader_epoch: LeaderEpoch,
     next_offset: Offset,
@@ -111,6 +112,7 @@ impl MessageBatch {
         let mut places = Vec::with_capacity(batch.len());
         places.extend(batch.records().map(|record| Position::of(body, &record)));
         MessageBatch {
+            topic_id: batch.topic_id,
             partition: batch.partition().clone(),
             leader_epoch: batch.leader_epoch(),
             next_offset: batch.next_offset(),
@@ -130,9 +132,9 @@ impl MessageBatch {
         TopicPartition::clone(&self.partition)
     }
 
-    /// Returns the epoch of the leader that appended the batch; -1 if it is not known.
-    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
-        self.leader_epoch
+    /// Returns the commit of an offset in or after these records.
+    pub(crate) fn commit_of(&self, offset: Offset) -> CommittedOffset {
+        CommittedOffset { leader_epoch: self.leader_epoch, topic_id: self.topic_id, ..CommittedOffset::new(offset) }
     }
 
     /// Returns the offset of a record; for an index after the last record, the next offset.
@@ -195,9 +197,7 @@ impl Message {
 
     /// Returns the offset that a consumer commits after processing this message.
     pub fn committed(&self) -> (TopicPartition, CommittedOffset) {
-        let leader_epoch = self.batch.leader_epoch;
-        let offset = self.place().offset + 1;
-        (self.batch.partition(), CommittedOffset { leader_epoch, ..CommittedOffset::new(offset) })
+        (self.batch.partition(), self.batch.commit_of(self.place().offset + 1))
     }
 
     fn parts(&self) -> (&str, i32, Offset) {
@@ -231,6 +231,7 @@ impl Message {
             headers.iter().map(|(key, value)| Ok((body.add(Some(key.as_bytes()))?, body.add(value.as_deref())?)));
         let headers = headers.collect::<PyResult<_>>()?;
         let batch = MessageBatch {
+            topic_id: Uuid::ZERO,
             partition: Arc::new(TopicPartition { topic, partition }),
             leader_epoch: leader_epoch.unwrap_or(-1),
             next_offset: offset.saturating_add(1),

@@ -91,7 +91,9 @@ impl Follow {
                 "the stream commits its offsets itself, also those of aborted transactions: create it with commit=False",
             ));
         }
-        Ok((committer, self.consumer.offsets_to_send(self.given.clone())))
+        let (mut given, view) = (self.given.clone(), self.consumer.network().view());
+        given.retain(|name, offset| offset.is_current(name, &view));
+        Ok((committer, given))
     }
 
     fn named(&self, partition: i32) -> TopicPartition {

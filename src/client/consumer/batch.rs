@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strandline_common::ids::{LeaderEpoch, Offset, ProducerId, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerId, TopicPartition, Uuid};
 use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView, batches};
 
 use crate::{ClientError, Result};
@@ -17,6 +17,8 @@ const DECOMPRESSED_LIMIT: usize = 1 << 30;
 /// The records of one batch, or a consecutive part of them. Clones share the bytes.
 #[derive(Clone)]
 pub struct FetchedBatch {
+    /// The id of its topic if a consumer has returned it; otherwise zero.
+    pub topic_id: Uuid,
     partition: Arc<TopicPartition>,
     /// The batch in the format of the log.
     batch: Bytes,
@@ -61,8 +63,9 @@ impl FetchedBatch {
             }
         }
         let (next_offset, end) = (batch.next_offset(), body.len());
-        let partition = partition.clone();
-        Ok((count > 0).then_some(FetchedBatch { partition, batch: bytes, body, start, index, count, end, next_offset }))
+        let (topic_id, partition, batch) = (Uuid::ZERO, partition.clone(), bytes);
+        let fetched = FetchedBatch { topic_id, partition, batch, body, start, index, count, end, next_offset };
+        Ok((count > 0).then_some(fetched))
     }
 
     /// Returns the partition.

@@ -162,13 +162,8 @@ impl Consumer {
         self.commit_with(Some(positions), true)
     }
 
-    /// Returns the offsets for a transaction. It commits by name, so only the known metadata can leave out old topics.
-    pub fn offsets_to_send(&self, offsets: Offsets) -> Offsets {
-        offsets::of_current_topics(&self.network.view(), self.with_topic_ids(offsets))
-    }
-
     /// Gives each offset without a topic id that of the last records of its partition.
-    fn with_topic_ids(&self, mut offsets: Offsets) -> Offsets {
+    pub fn with_topic_ids(&self, mut offsets: Offsets) -> Offsets {
         let assignment = self.assignment.lock();
         for (name, offset) in offsets.iter_mut().filter(|(_, offset)| offset.topic_id.is_zero()) {
             offset.topic_id = assignment.get(name).map_or(offset.topic_id, |partition| partition.read_from);
@@ -181,7 +176,6 @@ impl Consumer {
         offsets: Option<Offsets>,
         keeps_notes: bool,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
-        let offsets = offsets.map(|offsets| self.with_topic_ids(offsets));
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
         let (network, config) = (self.network.clone(), self.config.clone());

@@ -76,7 +76,8 @@ impl Consumer {
         self.check_open()?;
         let mut assignment = self.assignment.lock();
         assignment.seek(partition, place);
-        assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?.read_from = Uuid::ZERO;
+        let own = assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?;
+        (own.read_from, own.is_sought) = (Uuid::ZERO, true);
         drop(assignment);
         self.fetcher.drive();
         Ok(())

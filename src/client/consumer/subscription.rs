@@ -102,6 +102,8 @@ pub(super) struct Partition {
     pub(super) topic_id: Uuid,
     /// The topic of the last records that the caller has received; zero if there are none since its last seek.
     pub(super) read_from: Uuid,
+    /// Whether the caller has set its position since the last response. `topic_id` may then come from old metadata.
+    pub(super) is_sought: bool,
 }
 
 /// Whether a leader's log diverges from the records that were read.
@@ -164,6 +166,7 @@ impl Assignment {
             not_before: Duration::ZERO,
             topic_id: Uuid::ZERO,
             read_from: Uuid::ZERO,
+            is_sought: false,
             failures: 0,
         });
     }
@@ -262,7 +265,8 @@ impl Assignment {
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, CommittedOffset)> + '_ {
         self.partitions.iter().filter_map(|(name, partition)| {
             let Position::At(offset) = partition.place else { return None };
-            let Partition { leader_epoch, topic_id, .. } = *partition;
+            let leader_epoch = partition.leader_epoch;
+            let topic_id = if partition.is_sought { Uuid::ZERO } else { partition.topic_id };
             let committed = CommittedOffset { offset, leader_epoch, metadata: String::new(), topic_id };
             Some((name.clone(), committed))
         })
@@ -286,10 +290,11 @@ impl Assignment {
             while left > 0
                 && let Some(fetched) = partition.fetched.front_mut()
             {
-                if let Some(batch) = fetched.take(left) {
+                if let Some(mut batch) = fetched.take(left) {
                     left -= batch.len();
                     partition.place = Position::At(batch.next_offset());
                     (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
+                    batch.topic_id = partition.topic_id;
                     taken.push(batch);
                 }
                 if fetched.is_empty() {
@@ -328,7 +333,7 @@ impl Partition {
 
     /// Handles the response to the last fetch.
     pub(super) fn arrived(&mut self, fetched: Fetched) {
-        (self.fetch_from, self.is_out_of_range) = (fetched.next_offset(), false);
+        (self.fetch_from, self.is_out_of_range, self.is_sought) = (fetched.next_offset(), false, false);
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         (self.failures, self.not_before) = (0, Duration::ZERO);
         let moves = matches!(self.place, Position::At(offset) if offset != fetched.next_offset());

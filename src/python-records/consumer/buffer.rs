@@ -132,5 +132,5 @@ impl Buffer {
 
 /// Returns the position of a message.
 fn position(batch: &MessageBatch, index: usize) -> CommittedOffset {
-    CommittedOffset { leader_epoch: batch.leader_epoch(), ..CommittedOffset::new(batch.offset(index)) }
+    batch.commit_of(batch.offset(index))
 }

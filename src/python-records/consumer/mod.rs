@@ -30,7 +30,7 @@ use strandline_client::consumer::Consumer as Reader;
 use strandline_client::{self as client, ClientError};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::Scope;
-use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST};
+use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::{Ending, Taker};
 use strandline_python_runtime::coroutine::Coroutine;
@@ -195,7 +195,10 @@ pub fn group_offsets(
                           enable_auto_commit=False";
             return Err(ClientError::invalid(advice));
         }
-        Ok((committer, reader.offsets_to_send(offsets.unwrap_or_else(|| inner.handed_out(&reader)))))
+        let offsets = inner.with_topic_ids(&reader, offsets.unwrap_or_else(|| inner.handed_out(&reader)));
+        let network = reader.network().clone();
+        drop(reader);
+        Ok((committer, of_current_topics(&network, offsets).await?))
     })
 }
 
@@ -245,7 +248,7 @@ faces! {
                 let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
                     let reader = inner.acquire_resolved().await?;
                     match offsets {
-                        Some(offsets) => Box::pin(reader.commit(Some(offsets))),
+                        Some(offsets) => Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets)))),
                         None => Box::pin(reader.commit_positions(inner.handed_out(&reader))),
                     }
                 };

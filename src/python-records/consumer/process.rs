@@ -127,6 +127,15 @@ impl Inner {
         }
     }
 
+    /// Returns offsets with the ids of their topics if `process` is running, because its ledger has only numbers.
+    pub(crate) fn with_topic_ids(
+        &self,
+        reader: &client::consumer::Consumer,
+        offsets: HashMap<TopicPartition, CommittedOffset>,
+    ) -> HashMap<TopicPartition, CommittedOffset> {
+        if self.processing.borrow().is_some() { reader.with_topic_ids(offsets) } else { offsets }
+    }
+
     /// Sets the positions, and drops the fetched messages of these partitions.
     fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<Named, Offset>) {
         for (Named(name), offset) in positions {

@@ -14,7 +14,6 @@ COMMITS: dict[str, Callable[[sl.Consumer, sl.Message], object]] = {
     "unsubscribe": lambda consumer, _: consumer.unsubscribe(),
     "positions": lambda consumer, _: consumer.commit(),
     "message": lambda consumer, message: consumer.commit(message),
-    "number": lambda consumer, message: consumer.commit({(message.topic, 0): message.offset + 1}),
 }
 
 
@@ -61,10 +60,32 @@ def test_a_lost_partition_does_not_hold_up_the_commit_of_other_topics(cluster: s
 def test_the_records_of_the_new_topic_are_committed(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic.name)
     with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
-        offsets = [next(consumer).offset for _ in range(5)]
+        old = [next(consumer) for _ in range(5)]
         recreate(cluster, topic.name)
         consumer.commit(next(consumer))
-        assert (offsets[-1], skipped(cluster, topic.name)) == (4, 1)
+        consumer.commit(old[-1])
+        assert skipped(cluster, topic.name) == 1
+
+
+@pytest.mark.parametrize("how", ["number", "message"])
+def test_an_offset_for_the_new_topic_needs_no_poll(cluster: sl.Cluster, topic: sl.Topic, how: str) -> None:
+    fill(cluster, topic.name)
+    with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
+        next(consumer)
+        recreate(cluster, topic.name)
+        with cluster.consumer(topic.name, **SETTINGS) as other:
+            consumer.commit(next(other) if how == "message" else {(topic.name, 0): 1})
+        assert skipped(cluster, topic.name) == 1
+
+
+def test_a_deleted_topic_takes_the_offsets_of_an_open_transaction_along(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic.name)
+    consumer = cluster.consumer(topic.name, group_id=topic.name, enable_auto_commit=False, **SETTINGS)
+    with consumer, cluster.producer(transactional_id=topic.name) as producer:
+        with producer.transaction() as transaction:
+            transaction.send_offsets(consumer, next(consumer))
+            recreate(cluster, topic.name)
+        assert not any(consumer.committed([(topic.name, 0)]).values())
 
 
 def test_a_transaction_commits_nothing_to_a_topic_that_is_known_to_be_new(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -76,7 +97,7 @@ def test_a_transaction_commits_nothing_to_a_topic_that_is_known_to_be_new(cluste
         consumer.commit()
         with producer.transaction() as transaction:
             transaction.send_offsets(consumer)
-        assert consumer.committed() in ({}, {(topic.name, 0): None})
+        assert not any(consumer.committed([(topic.name, 0)]).values())
 
 
 def test_a_stream_neither_commits_to_the_new_topic_nor_reads_it(cluster: sl.Cluster, topic: sl.Topic) -> None:
