@@ -304,7 +304,8 @@ class Typed:
 
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
-            return self.column([_simpler(cell) if _is_special_decimal(cell) else cell for cell in cells], may_be_text)
+            known = [(None if it.is_nan() else float(it)) if _is_special_decimal(it) else it for it in cells]
+            return self.column(known, may_be_text)
         has_floats = bool(groups & NUMBERS - {int})
         sets_nan_apart = has_floats and self.is_inner and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
