@@ -307,7 +307,7 @@ impl<'a> Rows<'a> {
         let (mut misfits, mut notices) = (false, Notices::default());
         if let Some((shown, json)) = self.json.take() {
             let mut decoded = json.finish()?;
-            notices.warnings.extend(decoded.warnings);
+            notices.warnings.extend(decoded.warnings.into_iter().chain(self.shape.text_warnings()));
             for bad in &mut decoded.bad {
                 if let Reason::Field(misfit) = &mut bad.reason
                     && self.shape.inferred != Inferred::No

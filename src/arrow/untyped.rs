@@ -1,15 +1,28 @@
-//! Finds values that became text because their field had no value when the types were inferred.
+//! Finds values that became text because their field had no value when the types were inferred, or no type holds them.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
+use strandline_columns::WITHOUT_STRINGS;
 
 use super::schema::{Column, Inferred, Shape};
 
 impl Shape {
+    /// Returns a warning for each column that has text although its values are no strings.
+    pub(super) fn text_warnings(&self) -> impl Iterator<Item = String> {
+        self.columns.iter().filter_map(|(name, column)| {
+            let Column::Field(index) = column else { return None };
+            self.json.as_ref()?.fields().get(*index)?.metadata().get(WITHOUT_STRINGS)?;
+            Some(format!(
+                "column {name} has the JSON of its values as text, because no other type holds them all, and a frame \
+                 sends that text back as strings: give a schema with its type"
+            ))
+        })
+    }
+
     /// Returns the columns of a batch in which a number, a list or the like may have become text.
     pub fn untyped<'a>(&'a self, batch: &'a RecordBatch) -> impl Iterator<Item = &'a String> {
-        let json = self.json.as_ref().filter(|_| self.inferred != Inferred::No && self.schemas.is_none());
+        let json = self.json.as_ref().filter(|_| self.inferred != Inferred::No);
         self.columns.iter().zip(batch.columns()).filter_map(move |((name, column), array)| match column {
             Column::Field(index) => has_untyped(json?.fields().get(*index)?.data_type(), array).then_some(name),
             _ => None,

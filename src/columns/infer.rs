@@ -37,6 +37,9 @@ const MAX_FIELDS: usize = 100_000;
 /// How deep columns may contain each other: pyarrow imports 64 levels. Deeper values are text.
 const MAX_LEVELS: usize = 60;
 
+/// The key in the metadata of a field that has text at a place where no value was a string.
+pub const WITHOUT_STRINGS: &str = "strandline.without_strings";
+
 /// Infers the schema of values: their fields in the order in which they first occur, with types that fit all values.
 /// Values that are not JSON objects are skipped.
 #[derive(Debug, Default)]
@@ -52,6 +55,7 @@ struct Kind {
     /// The join of their types; [`Type::Json`] after a conflict.
     own: Type,
     has_negative: bool,
+    has_string: bool,
     /// Whether an integer was written as `2.0` or `1e3`, as most programs write doubles.
     has_point: bool,
     /// The kind of the items of lists, and their number.
@@ -109,7 +113,11 @@ impl Inference {
             field.kind.find_maps(self.rows, most);
         }
         let untyped = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
-        Ok((Schema::new(self.root.struct_fields()), untyped))
+        let fields = self.root.fields.iter().map(|FieldKind { name, kind, .. }| {
+            let field = Field::new(name, kind.data_type(), true);
+            if kind.has_text_without_strings() { field.with_metadata([(WITHOUT_STRINGS, "")]) } else { field }
+        });
+        Ok((Schema::new(fields.collect::<Fields>()), untyped))
     }
 }
 
@@ -148,6 +156,7 @@ impl Kind {
             },
             _ => {}
         }
+        self.has_string |= own == Type::Text;
         self.has_negative |= value.starts_with(b"-");
         self.own = join_json(self.own, own).unwrap_or(Type::Json);
     }
@@ -210,6 +219,11 @@ impl Kind {
         let known: HashMap<&str, _> = declared.iter().map(|it| (it.name().as_str(), it.data_type())).collect();
         let declared = move |field: &FieldKind| known.get(field.name.as_str()).copied().unwrap_or(&DataType::Null);
         self.fields.iter().filter(move |field| field.kind.has_others_as_text(declared(field)))
+    }
+
+    fn has_text_without_strings(&self) -> bool {
+        let mut parts = self.item.as_deref().into_iter().chain(self.fields.iter().map(|field| &field.kind));
+        if self.own == Type::Json { !self.has_string } else { parts.any(Kind::has_text_without_strings) }
     }
 
     fn has_others_as_text(&self, declared: &DataType) -> bool {

@@ -26,7 +26,7 @@ mod values;
 
 pub use arrays::{byte_array, byte_array_as, map_array};
 pub use decoder::{BadValue, DecodedJson, JsonBuilder, Misfit, Reason, check, count, decode};
-pub use infer::{Inference, MANY_FIELDS, settled};
+pub use infer::{Inference, MANY_FIELDS, WITHOUT_STRINGS, settled};
 pub use modes::{Binary, Inferred};
 pub use values::{column_name, data, explained};
 

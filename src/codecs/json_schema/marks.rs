@@ -12,7 +12,7 @@ use strandline_registry::json::JsonSchema;
 use crate::decoded::VALUE;
 use crate::json_schema::{described, is_single, is_untyped};
 use strandline_columns::data;
-use strandline_columns::types::{by_name, flat, item_of, marked, pair_of};
+use strandline_columns::types::{by_name, flat, item_of, pair_of};
 use strandline_json::raw;
 
 /// The key of a mark in the metadata of a column.
@@ -108,10 +108,16 @@ pub fn metadata(column: &Field) -> HashMap<String, String> {
 /// Returns the columns of a scan without a schema, with a mark on those that have values of several types as text.
 pub fn with_untyped(columns: &Fields, untyped: &HashSet<String>) -> Fields {
     let put = |column: &FieldRef| match untyped.contains(column.name()) {
-        true => marked(column.name(), column.data_type().clone(), KEY, INFERRED),
+        true => with_key(column, KEY, INFERRED),
         false => column.clone(),
     };
     columns.iter().map(put).collect()
+}
+
+fn with_key(column: &Field, key: &str, value: &str) -> FieldRef {
+    let mut column = column.clone();
+    column.metadata_mut().insert(key.to_owned(), value.to_owned());
+    column.into()
 }
 
 /// What a sample has, under schemas whose properties are the columns.
@@ -158,13 +164,10 @@ impl Marks {
         };
         let places = schemas.last().map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
-            Some(mark) => {
-                let mut field = Field::clone(&marked(column.name(), column.data_type().clone(), KEY, mark.name()));
-                if let Some(own) = places.get(column.name()).filter(|own| !own.is_null()) {
-                    field.metadata_mut().insert(PLACES.to_owned(), own.to_string());
-                }
-                field.into()
-            }
+            Some(mark) => match (with_key(column, KEY, mark.name()), &places[column.name()]) {
+                (column, Value::Null) => column,
+                (column, own) => with_key(&column, PLACES, &own.to_string()),
+            },
             None => column.clone(),
         };
         columns.iter().map(put).collect()

@@ -328,3 +328,12 @@ def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Clus
     with pytest.raises(ValueError, match=r'no column "other".*rare'):
         topic.scan(value="json", columns=["other"])
     assert scan.to_duckdb().sum("rare").fetchall() == [(5,)]
+
+
+@pytest.mark.parametrize("place", ["%s", "[%s]", '{"net":%s}'])
+@pytest.mark.parametrize("method", ["to_pandas", "to_polars"])
+def test_numbers_that_become_text_are_reported(topic: sl.Topic, producer: sl.Producer, place: str, method: str) -> None:
+    for number in ("19.99", "33.33333333333333333333333333"):
+        producer.send(topic.name, f'{{"x":{place % number}}}').result()
+    with pytest.warns(UserWarning, match="column x has the JSON of its values as text"):
+        getattr(topic.scan(value="json"), method)()

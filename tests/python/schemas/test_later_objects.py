@@ -278,3 +278,16 @@ def test_a_dataclass_or_an_enum_that_fits_widens_no_property(topic: Subject) -> 
 @pytest.mark.parametrize(("small", "read"), [(np.uint64(1), int), (1, str), (-1, str)])
 def test_a_large_hash_beside_a_small_number_fits_protobuf(topic: Subject, small: object, read: type) -> None:
     assert send(topic, "protobuf", [np.uint64(2**63), small]) == [read(2**63), read(small)]
+
+
+def test_a_decimal_nan_alone_is_null(topic: Subject) -> None:
+    assert send(topic, "avro", [Decimal("1.5")], [Decimal("NaN")]) == [Decimal("1.5"), None]
+
+
+def test_a_stream_reports_a_number_in_a_property_that_had_only_nulls(topic: Subject) -> None:
+    send(topic, "json-schema", [None])
+    with topic.cluster.topic(topic.topic).stream("earliest", value="schema", max_wait=0) as stream:
+        next(stream)
+        send(topic, "json-schema", [2.5])
+        with pytest.warns(UserWarning, match="column x had no value"):
+            next(stream)
