@@ -66,9 +66,9 @@ impl PendingOffsets {
 
     /// Returns the records that delete the offsets of deleted topics. `is_deleted` checks a topic's name and id.
     pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = Record> {
-        self.producers.values().flatten().filter_map(move |((group_id, topic, partition), offset)| {
-            is_deleted(topic, offset.as_ref()?.topic_id).then(|| Record::offset(group_id, topic, *partition, None))
-        })
+        let all = self.producers.values().flatten();
+        let gone = all.filter(move |((_, topic, _), it)| it.as_ref().is_some_and(|it| is_deleted(topic, it.topic_id)));
+        gone.map(|((group_id, topic, partition), _)| Record::offset(group_id, topic, *partition, None))
     }
 
     /// Returns whether a transaction with an offset of this partition is open.
