@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use strandline_client::ClientError;
 use strandline_client::consumer::RebalanceEvent;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{CommittedOffset, Committer, LATEST};
+use strandline_network::offsets::{CommittedOffset, Committer, LATEST, of_current_topics};
 
 use super::Follow;
 
@@ -91,9 +91,7 @@ impl Follow {
                 "the stream commits its offsets itself, also those of aborted transactions: create it with commit=False",
             ));
         }
-        let (mut given, view) = (self.given.clone(), self.consumer.network().view());
-        given.retain(|name, offset| offset.is_current(name, &view));
-        Ok((committer, given))
+        Ok((committer, of_current_topics(&self.consumer.network().view(), self.given.clone())))
     }
 
     fn named(&self, partition: i32) -> TopicPartition {

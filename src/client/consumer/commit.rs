@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_network::offsets::{self, CommittedOffset, Committer};
 use tokio::task::JoinHandle;
 
@@ -162,11 +162,12 @@ impl Consumer {
         self.commit_with(Some(positions), true)
     }
 
-    /// Gives each offset without a topic id that of the last records of its partition.
-    pub fn with_topic_ids(&self, mut offsets: Offsets) -> Offsets {
+    /// Keeps only the ids of topics that this consumer has read, because a message may come from another cluster. Other
+    /// offsets are committed by name, or if they `are_positions`, to the topic of their partition's last records.
+    pub fn with_topic_ids(&self, mut offsets: Offsets, are_positions: bool) -> Offsets {
         let assignment = self.assignment.lock();
-        for (name, offset) in offsets.iter_mut().filter(|(_, offset)| offset.topic_id.is_zero()) {
-            offset.topic_id = assignment.get(name).map_or(offset.topic_id, |partition| partition.read_from);
+        for (name, offset) in offsets.iter_mut().filter(|(_, it)| !assignment.read_topics.contains(&it.topic_id)) {
+            offset.topic_id = assignment.get(name).filter(|_| are_positions).map_or(Uuid::ZERO, |it| it.read_from);
         }
         offsets
     }

@@ -126,6 +126,8 @@ pub(super) struct Assignment {
     error: Option<ClientError>,
     /// Which partition's records are returned first; it rotates.
     turn: usize,
+    /// The topics of all records that were returned.
+    pub(super) read_topics: BTreeSet<Uuid>,
 }
 
 impl Assignment {
@@ -295,6 +297,7 @@ impl Assignment {
                     partition.place = Position::At(batch.next_offset());
                     (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
                     batch.topic_id = partition.topic_id;
+                    self.read_topics.insert(batch.topic_id);
                     taken.push(batch);
                 }
                 if fetched.is_empty() {

@@ -42,11 +42,6 @@ impl CommittedOffset {
     pub fn new(offset: Offset) -> CommittedOffset {
         CommittedOffset { offset, leader_epoch: -1, metadata: String::new(), topic_id: Uuid::ZERO }
     }
-
-    /// Returns `false` if the metadata shows that another topic has the name of the one that it was read from.
-    pub fn is_current(&self, partition: &TopicPartition, view: &ClusterView) -> bool {
-        self.topic_id.is_zero() || [self.topic_id, Uuid::ZERO].contains(&view.topic_id(&partition.topic))
-    }
 }
 
 /// The identity of a commit: a member of a group, or a client outside the membership.
@@ -174,24 +169,15 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
 }
 
 /// Returns the offsets without those of topics that were created again. They would skip records of the new topics.
-///
-/// # Errors
-/// The error of the request for metadata.
-pub async fn of_current_topics(
-    network: &Network,
+pub fn of_current_topics(
+    view: &ClusterView,
     mut offsets: HashMap<TopicPartition, CommittedOffset>,
-) -> Result<HashMap<TopicPartition, CommittedOffset>> {
-    let view = network.view();
-    let others = offsets.iter().filter(|(name, offset)| !offset.is_current(name, &view));
-    let topics: BTreeSet<Arc<str>> = others.map(|(name, _)| name.topic.as_str().into()).collect();
-    if !topics.is_empty() {
-        // The offset of another consumer's message may be newer than the metadata.
-        let view = network.refresh(MetadataScope::Topics(&Vec::from_iter(topics)), false).await?;
-        for (partition, _) in offsets.extract_if(|name, offset| !offset.is_current(name, &view)) {
-            tracing::warn!(%partition, "the topic was created again, so the offset of the old one is not committed");
-        }
+) -> HashMap<TopicPartition, CommittedOffset> {
+    let differ = |own: Uuid, current: Uuid| own != current && !own.is_zero() && !current.is_zero();
+    for (partition, _) in offsets.extract_if(|name, offset| differ(offset.topic_id, view.topic_id(&name.topic))) {
+        tracing::warn!(%partition, "the topic was created again, so the offset of the old one is not committed");
     }
-    Ok(offsets)
+    offsets
 }
 
 /// Commits the offsets [of current topics](of_current_topics), without retries. The metadata may be old, so a broker that
@@ -206,8 +192,8 @@ pub fn commit_once<'a>(
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        let offsets = &of_current_topics(network, offsets.clone()).await?;
         let view = network.view();
+        let offsets = &of_current_topics(&view, offsets.clone());
         if offsets.is_empty() {
             return Ok(());
         }

@@ -195,10 +195,8 @@ pub fn group_offsets(
                           enable_auto_commit=False";
             return Err(ClientError::invalid(advice));
         }
-        let offsets = inner.with_topic_ids(&reader, offsets.unwrap_or_else(|| inner.handed_out(&reader)));
-        let network = reader.network().clone();
-        drop(reader);
-        Ok((committer, of_current_topics(&network, offsets).await?))
+        let offsets = offsets.map_or_else(|| inner.handed_out(&reader), |given| inner.with_topic_ids(&reader, given));
+        Ok((committer, of_current_topics(&reader.network().view(), offsets)))
     })
 }
 

@@ -127,13 +127,14 @@ impl Inner {
         }
     }
 
-    /// Returns offsets with the ids of their topics if `process` is running, because its ledger has only numbers.
+    /// Returns given offsets with the ids of their topics. The ledger of `process` has only numbers.
     pub(crate) fn with_topic_ids(
         &self,
         reader: &client::consumer::Consumer,
         offsets: HashMap<TopicPartition, CommittedOffset>,
     ) -> HashMap<TopicPartition, CommittedOffset> {
-        if self.processing.borrow().is_some() { reader.with_topic_ids(offsets) } else { offsets }
+        let is_processing = self.processing.borrow().is_some();
+        reader.with_topic_ids(offsets, is_processing)
     }
 
     /// Sets the positions, and drops the fetched messages of these partitions.

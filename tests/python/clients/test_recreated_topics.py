@@ -115,3 +115,11 @@ def test_a_stream_neither_commits_to_the_new_topic_nor_reads_it(cluster: sl.Clus
         assert all(has_ended() for _ in range(5))
         stream.commit()
     assert skipped(cluster, topic.name) == 0
+
+
+def test_the_message_of_another_cluster_is_committed_by_name(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with sl.Cluster() as mirror, cluster.consumer(group_id=topic.name, **SETTINGS) as consumer:
+        fill(mirror, topic.name)
+        with mirror.consumer(topic.name, **SETTINGS) as other:
+            consumer.commit(next(other))
+    assert skipped(cluster, topic.name) == 1
