@@ -22,7 +22,7 @@ impl Shape {
 
     /// Returns the columns of a batch in which a number, a list or the like may have become text.
     pub fn untyped<'a>(&'a self, batch: &'a RecordBatch) -> impl Iterator<Item = &'a String> {
-        let json = self.json.as_ref().filter(|_| self.inferred != Inferred::No);
+        let json = self.json.as_ref().filter(|_| self.inferred != Inferred::No && self.schemas.is_none());
         self.columns.iter().zip(batch.columns()).filter_map(move |((name, column), array)| match column {
             Column::Field(index) => has_untyped(json?.fields().get(*index)?.data_type(), array).then_some(name),
             _ => None,

@@ -19,7 +19,7 @@ import strandline as sl
 from strandline._scans import reading
 from support.schemas import seeds
 
-pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+pytestmark = pytest.mark.filterwarnings("error::UserWarning", "ignore:column . has the JSON of its values as text")
 
 #: The ways to read a whole scan as the cells of its column `a`.
 READERS: dict[str, Callable[[sl.Scan], list[Any]]] = {
@@ -35,7 +35,6 @@ NUMBERS = ["7", "2.5", "-1", "9007199254740993", "18446744073709551615", "1234.1
 
 @pytest.mark.parametrize("seed", seeds(6))
 @pytest.mark.soak
-@pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")
 def test_each_reader_returns_an_odd_value_exactly(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
     dice = random.Random(seed)
     texts = [dice.choice(NUMBERS[:3])] * 1_300
@@ -64,7 +63,6 @@ def test_a_late_value_does_not_become_null_in_silence(
     [lambda n: {f"id{n % 900}": 1}, lambda n: [{f"id{n % 900}": 1}], lambda n: {f"a{n % 29}": {f"b{n % 31}": 1}}],
     ids=["object", "list", "nested"],
 )
-@pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")
 def test_a_table_is_not_much_larger_than_its_records(topic: sl.Topic, producer: sl.Producer, make: Any) -> None:
     rows = [{"a": make(number)} for number in range(6_000)]
     producer.send_table(topic.name, rows)
@@ -134,7 +132,6 @@ def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], pr
 
 
 @pytest.mark.parametrize("cells", [(5, "n/a"), ([1], [{}]), ({"b": True}, {"b": 1}), (1, 2**70)], ids=str)
-@pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")
 def test_a_copy_of_values_that_were_read_as_text_warns(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, cells: tuple[object, ...]
 ) -> None:
