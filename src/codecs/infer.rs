@@ -222,10 +222,11 @@ impl Sample<'_> {
         }
         let fields = fit(fields)?;
         let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
+        let used = all.clone().count();
         let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
         let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
         Ok(Schema::new(match of_json.filter(|_| form == Form::Value) {
-            Some(of_json) => self.marks.put(&fields, &of_json),
+            Some(of_json) => self.marks.put(&fields, &of_json, used),
             None => fields,
         }))
     }

@@ -36,6 +36,11 @@ pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
     Some(wider)
 }
 
+/// Returns whether a schema has a marked property.
+pub(super) fn has_inferred(schema: &Value) -> bool {
+    schema["properties"].as_object().is_some_and(|all| all.values().any(|property| property[INFERRED].is_u64()))
+}
+
 /// Marks a property, unless it allows all values.
 pub(super) fn mark(property: &mut Value, versions: u64) {
     if property.get("type").is_some() {

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use strandline_registry::json::JsonSchema;
 
 use crate::decoded::VALUE;
+use crate::json_schema::inferred::has_inferred;
 use crate::json_schema::{described, is_single, is_untyped};
 use strandline_columns::data;
 use strandline_columns::types::{by_name, flat, item_of, pair_of};
@@ -140,8 +141,8 @@ impl Marks {
         }
     }
 
-    /// Returns the columns of these schemas, of which the newest is the last, with their marks.
-    pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema]) -> Fields {
+    /// Returns the columns of these schemas with their marks. The newest is the last, and the first `used` have records.
+    pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
         let mut names = HashSet::new();
         for schema in schemas {
             match described(schema) {
@@ -162,7 +163,9 @@ impl Marks {
             (VALUE, false, true) if may_be_whole() => Some(Mark::Text),
             _ => names.contains(name).then_some(Mark::Text),
         };
-        let places = schemas.last().map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
+        // A version that is only registered must not change how the declared strings of older ones read.
+        let newest = schemas[..used].last().filter(|it| !has_inferred(it.root().value)).or(schemas.last());
+        let places = newest.map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
             Some(mark) => match (with_key(column, KEY, mark.name()), &places[column.name()]) {
                 (column, Value::Null) => column,
