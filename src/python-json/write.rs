@@ -18,25 +18,20 @@ static UTC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 /// # Errors
 /// `TypeError` for an object that JSON lacks, and `RecursionError` for one that contains itself.
 pub fn write(value: &Bound<'_, PyAny>, style: Style) -> PyResult<Vec<u8>> {
-    let mut writer = Writer { out: Vec::with_capacity(512), options: style.into(), decodes_names: false };
+    let mut writer = Writer { out: Vec::with_capacity(512), options: style.into() };
     writer.value(value, 0).map(|()| writer.out)
 }
 
 /// Return each object as JSON, and `None` for `None`. The style is "value", or "key" for the bytes of a key of objects.
-///
-/// The style "pandas" is "value" with the names that pyarrow gives to the dicts of a frame: bytes in UTF-8 are text.
 #[pyfunction]
 pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool) -> PyResult<Bound<'py, PyList>> {
-    let decodes_names = style == "pandas";
     let style = match style {
-        "value" | "pandas" => Style::Value,
+        "value" => Style::Value,
         "key" => Style::Python,
-        other => {
-            return Err(PyValueError::new_err(format!("style is {other:?}: it must be 'value', 'pandas' or 'key'")));
-        }
+        other => return Err(PyValueError::new_err(format!("style is {other:?}: it must be 'value' or 'key'"))),
     };
     let (mut writer, texts) =
-        (Writer { out: Vec::new(), options: Options { style, allow_nan }, decodes_names }, PyList::empty(cells.py()));
+        (Writer { out: Vec::new(), options: Options { style, allow_nan } }, PyList::empty(cells.py()));
     for cell in cells {
         writer.out.clear();
         writer.value(&cell, 0)?;
@@ -48,7 +43,6 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
 struct Writer {
     out: Vec<u8>,
     options: Options,
-    decodes_names: bool,
 }
 
 impl Writer {
@@ -77,15 +71,7 @@ impl Writer {
         } else if value.is_exact_instance_of::<PyDict>() {
             self.parts(*b"{}", value.cast_exact::<PyDict>()?.iter(), |writer, (name, part)| {
                 let start = writer.out.len();
-                if writer.decodes_names
-                    && let Ok(Ok(text)) = name.cast_exact::<PyBytes>().map(|it| str::from_utf8(it.as_bytes()))
-                    // A name that the dict has as text too would hide one of the two values.
-                    && !value.contains(text)?
-                {
-                    write::text(text, &mut writer.out);
-                } else {
-                    writer.value(&name, depth + 1)?;
-                }
+                writer.value(&name, depth + 1)?;
                 write::end_name(start, &mut writer.out);
                 writer.value(&part, depth + 1)
             })?;

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from strandline._optional import needs
 from strandline._scans import reading
 from strandline._sending.duck import wrong_exports
-from strandline._sending.names import check_names, warn_of_range_index
+from strandline._sending.names import check_names, warn_of_range_index, with_text_names
 from strandline._sending.objects import (
     NUMBERS,
     Absent,
@@ -89,6 +89,8 @@ class _Columns:
             return _headers(cells, name)
         if name in (*self.whole, self.timestamp):
             return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
+        if of_pandas and self.is_json and self.is_field(name):
+            cells = with_text_names(cells)
         is_typed = not self.is_field(name) or self.is_for_query
         if is_typed and self.is_field(name) and self.value_format is not None:
             # In a struct, dicts with different names would be written with each other's names.
@@ -100,10 +102,10 @@ class _Columns:
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     return single(cells, True)
         elif self.value_format != "json":
-            typed = Typed(self.is_json, nan_is_null=of_pandas, decodes_names=of_pandas or not self.is_json)
             try:
-                is_mixed = not (self.is_json or has_one_type(cells, True, wider=any_size))
-                column = typed.column(cells, is_mixed or has_inexact_integers(cells))
+                # Only the objects of polars have a note already.
+                is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
+                column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
             except (pa.ArrowException, TypeError, ValueError) as error:
                 if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
                     raise ValueError(f"column {name!r}: {error}") from error
@@ -113,7 +115,7 @@ class _Columns:
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
             self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
             return column
-        return pa.array(self.texts(cells, name, "pandas" if of_pandas else "value"), pa.large_string())
+        return pa.array(self.texts(cells, name), pa.large_string())
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
         """Return whether the cells of a key or of a query's column get one type of Arrow.
@@ -134,10 +136,10 @@ class _Columns:
         merges = not self.is_json or any(isinstance(it, float) and not math.isfinite(it) for it in cells)
         return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
 
-    def texts(self, cells: list[Any], name: str, style: str = "value") -> list[str | None]:
+    def texts(self, cells: list[Any], name: str) -> list[str | None]:
         """Return objects as JSON. Avro and Protobuf get strings without their quotes."""
         try:
-            texts = _json_texts(cells, "key" if name in self.keys else style, self.allow_nan and self.is_field(name))
+            texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
         except TypeError as error:
             raise ValueError(f"column {name!r}: {error}") from error
         if self.is_json or name in self.keys:

@@ -3,7 +3,33 @@
 import sys
 import warnings
 from collections.abc import Collection, Iterator
+from itertools import chain
 from typing import Any
+
+# pyarrow imports this many levels of nested columns.
+_LEVELS = 64
+
+
+def with_text_names(cells: list[Any]) -> list[Any]:
+    """Decode the names of dicts that are bytes, as pyarrow does for pandas, if each name of the column is text then."""
+
+    def decoded(cell: Any) -> Any:
+        if isinstance(cell, dict):
+            return {texts.get(name, name): decoded(part) for name, part in cell.items()}
+        return [*map(decoded, cell)] if isinstance(cell, list | tuple) else cell
+
+    names: set[object] = set()
+    parts, kinds = cells, (dict, list, tuple)
+    for _ in range(_LEVELS):
+        # By identity, because an object may contain itself.
+        nested = {id(it): it for it in parts if isinstance(it, kinds)}.values()
+        names.update(chain.from_iterable(it for it in nested if isinstance(it, dict)))
+        parts = [*chain.from_iterable(it.values() if isinstance(it, dict) else it for it in nested)]
+        if not parts:
+            break
+    texts = {name: name.decode(errors="surrogateescape") for name in names if isinstance(name, bytes)}
+    are_texts = all(isinstance(name, str | bytes) for name in names) and all(map(str.isprintable, texts.values()))
+    return [*map(decoded, cells)] if texts and are_texts and names.isdisjoint(texts.values()) else cells
 
 
 def check_names(table: object, sent: Collection[str] | None) -> None:

@@ -209,7 +209,7 @@ def _is_special_decimal(cell: object) -> bool:
 
 def _is_name(key: object) -> bool:
     """Return whether the key of a dict can be the name of a field."""
-    return isinstance(key, str) or (isinstance(key, bytes) and key.decode(errors="replace").encode() == key)
+    return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
 
 
 def _doubled_names(names: Sequence[object]) -> set[str]:
@@ -293,8 +293,6 @@ class Typed:
     # Whether the values become JSON, which has a form for all that Arrow refuses.
     is_json: bool
     nan_is_null: bool
-    # Whether bytes can be the names of fields. Otherwise they are keys of a map, which JSON has as hexadecimal digits.
-    decodes_names: bool = False
     # Whether the cells are parts of dicts or lists. Their NaN is set apart, because its field decides what it is.
     is_inner: bool = False
 
@@ -304,7 +302,8 @@ class Typed:
 
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
-            known = [(None if it.is_nan() else float(it)) if _is_special_decimal(it) else it for it in cells]
+            nan = None if groups == {Decimal} and not self.is_inner else math.nan
+            known = [(nan if it.is_nan() else float(it)) if _is_special_decimal(it) else it for it in cells]
             return self.column(known, may_be_text)
         has_floats = bool(groups & NUMBERS - {int})
         sets_nan_apart = has_floats and self.is_inner and not self.is_json
@@ -317,7 +316,7 @@ class Typed:
         rows: dict[object, list[int]] = {}
         for row, cell in enumerate(cells):
             kind = _group(cell)
-            if kind is dict and all(isinstance(it, str) or (self.decodes_names and _is_name(it)) for it in cell):
+            if kind is dict and all(isinstance(it, str) or (not self.is_json and _is_name(it)) for it in cell):
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
@@ -364,7 +363,7 @@ class Typed:
         if kind == "uint64":
             return pa.array(cells, pa.uint64())
         mask = pa.array([cell is None for cell in cells])
-        inner = Typed(self.is_json, nan_is_null=True, decodes_names=self.decodes_names, is_inner=True)
+        inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
         if isinstance(kind, tuple) and kind[0] is dict:
             for name in _doubled_names(kind):
                 raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")

@@ -9,7 +9,7 @@ use strandline_registry::document::Document;
 
 use crate::avro::compile::Change;
 use crate::given::may_be_text;
-use strandline_columns::types::{children, flat, pair_of};
+use strandline_columns::types::{flat, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
 /// another one, the reason is returned too.
@@ -111,19 +111,13 @@ fn made_fields<'a>(
     fields
         .map(|field| {
             let name = field.name();
-            let mut kind = avro_type(field.data_type(), name, record, taken);
-            if may_be_text(field) && (kind.is_err() || has_uint64(field.data_type())) {
-                kind = avro_type(&DataType::Utf8, name, record, taken);
-            }
-            let kind = or_null(kind?);
+            let kind = or_null(match avro_type(field.data_type(), name, record, taken) {
+                Err(_) if may_be_text(field) => avro_type(&DataType::Utf8, name, record, taken)?,
+                kind => kind?,
+            });
             Ok(json!({"name": name, "type": kind, "default": null}))
         })
         .collect()
-}
-
-/// Returns whether a type has integers that Avro's long may not hold.
-fn has_uint64(kind: &DataType) -> bool {
-    *kind == DataType::UInt64 || children(kind).iter().any(|child| has_uint64(child.data_type()))
 }
 
 /// Returns the Avro type of a column. Inner records are named by `path`, and differ from the names in `taken`.

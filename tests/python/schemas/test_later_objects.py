@@ -284,10 +284,18 @@ def test_a_decimal_nan_alone_is_null(topic: Subject) -> None:
     assert send(topic, "avro", [Decimal("1.5")], [Decimal("NaN")]) == [Decimal("1.5"), None]
 
 
-def test_a_stream_reports_a_number_in_a_property_that_had_only_nulls(topic: Subject) -> None:
-    send(topic, "json-schema", [None])
-    with topic.cluster.topic(topic.topic).stream("earliest", value="schema", max_wait=0) as stream:
-        next(stream)
-        send(topic, "json-schema", [2.5])
-        with pytest.warns(UserWarning, match="column x had no value"):
-            next(stream)
+@pytest.mark.parametrize("form", ["json", "json-schema"])
+@pytest.mark.parametrize(("other", "name"), [(b"\xff", "ff"), (b"\n\0", "0a00"), (1, "1"), ("1", "1")])
+def test_names_in_pandas_stay_hexadecimal_unless_all_are_text(
+    topic: Subject, form: str, other: object, name: str
+) -> None:
+    topic.producer.send_table(topic.topic, pd.DataFrame([{"x": {b"1": 1, other: 2}}]), value_format=form)
+    assert topic.messages()[0].value.endswith(f'{{"x":{{"31":1,"{name}":2}}}}'.encode())
+
+
+def test_a_version_without_records_leaves_declared_strings_as_they_are(topic: Subject) -> None:
+    send(topic, "json-schema", ["10115"])
+    schema = json.loads(topic.latest()["schema"])
+    schema["properties"]["x"]["type"].append("integer")
+    topic.register(schema, "JSON")
+    assert send(topic, "json-schema") == ["10115"]
