@@ -87,9 +87,11 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
         let of_value = match &self.plan.value {
-            Recipe::Object(value) => [value.warning.get().cloned(), None],
-            Recipe::Schema(value) => [self.plan.untyped.clone(), value.warning()],
-            Recipe::Null | Recipe::Column(_) => [None, None],
+            Recipe::Object(value) => vec![value.warning.get().cloned()],
+            Recipe::Schema(value) => {
+                [self.plan.untyped.clone()].into_iter().chain(value.warnings().into_iter().map(Some)).collect()
+            }
+            Recipe::Null | Recipe::Column(_) => Vec::new(),
         };
         let of_name = self.plan.hiding.map(|name| {
             format!(

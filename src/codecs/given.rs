@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
-use arrow_schema::{DataType, Field};
+use arrow_schema::{DataType, Field, UnionFields};
 use strandline_columns::encoder::is_uuid;
 use strandline_columns::join::joined;
-use strandline_columns::types::{children, flat, item_of, with_children};
+use strandline_columns::types::{children, flat, item_of, retyped, with_children};
+
+use crate::write_cells::{is_nan, is_null};
 
 /// The key in the metadata of a column that says what its cells were. `python/strandline/_sending/frames.py` sets it.
 const CELLS: &str = "strandline.cells";
@@ -43,10 +45,11 @@ pub(crate) fn is_empty(column: &Field) -> bool {
     column.metadata().contains_key(EMPTY)
 }
 
-/// Returns the field of a column with a note if its first cells are all null; the same for the fields of a struct.
+/// Returns the field of a column with a note if its first cells are all null or NaN; the same for the fields of a struct.
 pub fn with_first_cells(field: &Field, cells: &ArrayRef) -> Field {
     let mut field = field.clone();
-    if !cells.is_empty() && cells.logical_null_count() == cells.len() {
+    let are_gaps = || (0..cells.len()).all(|row| is_null(cells, row) || is_nan(cells, row));
+    if !cells.is_empty() && (cells.logical_null_count() == cells.len() || are_gaps()) {
         field.metadata_mut().insert(EMPTY.to_owned(), String::new());
     }
     let (DataType::Struct(fields), Some(structs)) = (field.data_type(), cells.as_struct_opt()) else { return field };
@@ -78,6 +81,27 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
         (_, Some(item)) => DataType::List(Arc::new(merged_field(item))),
         _ => with_children(kind, |_, field| merged(field.data_type())),
     }
+}
+
+/// Returns whether a union has several kinds of numbers, whose [`merged`] type `all` is that of floats.
+pub(crate) fn has_mixed_numbers(kinds: &UnionFields, all: &DataType) -> bool {
+    *all == DataType::Float64
+        && kinds.iter().any(|(_, it)| !matches!(it.data_type(), DataType::Null | DataType::Float64))
+}
+
+/// Returns the [`merged`] type for a field that exists, in which objects need not become text.
+pub(crate) fn merged_for_field(kind: &DataType) -> DataType {
+    fn typed(kind: &DataType) -> DataType {
+        match (kind, item_of(kind)) {
+            (DataType::Union(kinds, mode), _) => {
+                let own = kinds.iter().filter(|(_, it)| it.name() != TEXT);
+                DataType::Union(own.map(|(id, it)| (id, retyped(it, typed(it.data_type())))).collect(), *mode)
+            }
+            (_, Some(item)) => DataType::List(retyped(item, typed(item.data_type()))),
+            _ => with_children(kind, |_, field| typed(field.data_type())),
+        }
+    }
+    merged(&typed(kind))
 }
 
 /// Returns a field with its [`merged`] type.

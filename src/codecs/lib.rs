@@ -31,6 +31,8 @@ mod protobuf;
 mod texts;
 mod write_cells;
 
+use std::collections::BTreeSet;
+
 use arrow_array::ArrayRef;
 use arrow_schema::{ArrowError, DataType};
 use strandline_columns::encoder::Written;
@@ -72,8 +74,8 @@ pub trait WritesRows: std::fmt::Debug + Send + Sync {
     /// Why it cannot be written.
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String>;
 
-    /// Returns the warning about the first row that may be meant otherwise than it was written.
-    fn warning(&self) -> Option<String>;
+    /// Returns the warnings about values that may be meant otherwise than they were written.
+    fn warnings(&self) -> BTreeSet<String>;
 }
 
 /// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Decimal128Type, Decimal256Type, Float64Type, Int32Type, Int64Type, UInt64Type};
+use arrow_array::types::{Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int32Type, Int64Type, UInt64Type};
 use arrow_array::{Array, ArrayRef, LargeStringArray, make_array};
 use arrow_buffer::i256;
 use arrow_cast::display::array_value_to_string;
@@ -112,11 +112,25 @@ pub(crate) fn as_text((column, row): At<'_>, own: &DataType) -> Result<ArrayRef,
     Ok(Arc::new(LargeStringArray::from(vec![text.as_deref()])))
 }
 
-/// Returns a warning if the cells that a field gets [`as_text`] are bytes, which may be meant as UTF-8.
-pub(crate) fn bytes_as_text(own: &DataType, field: &str) -> Option<String> {
-    let problem = "has bytes beside other kinds of values, so they are written as hexadecimal digits";
-    matches!(own, DataType::Binary | DataType::LargeBinary)
-        .then(|| format!("field {field} {problem}: decode them if they are text"))
+/// Returns a warning for the cells that a field gets [`as_text`], unless they are UUIDs. Bytes may be meant as UTF-8.
+pub(crate) fn text_warning(own: &DataType, field: &str) -> Option<String> {
+    let problem = match own {
+        DataType::FixedSizeBinary(16) => return None,
+        DataType::Binary | DataType::LargeBinary => {
+            "has bytes beside other kinds of values, so they are written as hexadecimal digits: decode them if they are text"
+        }
+        _ => {
+            "is text, so its other values are written as their JSON: give them one type, or register a schema for them"
+        }
+    };
+    Some(format!("field {field} {problem}"))
+}
+
+/// Returns whether a cell is NaN, which is null in an optional field without floats.
+pub(crate) fn is_nan(column: &ArrayRef, row: usize) -> bool {
+    let (column, row) = resolved((column, row));
+    column.as_primitive_opt::<Float64Type>().is_some_and(|it| it.value(row).is_nan())
+        || column.as_primitive_opt::<Float32Type>().is_some_and(|it| it.value(row).is_nan())
 }
 
 /// How a column has the entries of maps.

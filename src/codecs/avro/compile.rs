@@ -1,6 +1,7 @@
 //! Compiles an Avro schema for the columns of a frame: how each is written, or what the schema lacks for it.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit, UnionFields};
 use serde_json::Value;
@@ -9,12 +10,11 @@ use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
-use crate::avro::write::{Warning, Write};
-use crate::decoded::VALUE;
-use crate::given::{NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
+use crate::avro::write::Write;
+use crate::given::{NAN, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
 use crate::logical::Logical;
 use crate::texts::nanos;
-use crate::write_cells::{Entries, NOT_NULL, bytes_as_text, may_be_whole};
+use crate::write_cells::{Entries, NOT_NULL, may_be_whole};
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MAX_DEFAULT: usize = 500;
@@ -40,17 +40,14 @@ pub(crate) struct Change {
 /// Compiles a schema. What it returns can only be used if there are no changes.
 pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
-    /// The name of the field that is being compiled.
-    field: &'a str,
     /// Whether a column of decimals fits a field of other numbers.
     converts_decimals: bool,
     pub(crate) changes: Vec<Change>,
-    pub(crate) warning: Warning,
 }
 
 impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a AvroSchema, converts_decimals: bool) -> Compiler<'a> {
-        Compiler { schema, field: VALUE, converts_decimals, changes: Vec::new(), warning: Warning::default() }
+        Compiler { schema, converts_decimals, changes: Vec::new() }
     }
 
     /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
@@ -91,7 +88,7 @@ impl<'a> Compiler<'a> {
             (_, Some(Logical::Decimal { .. }), _) => return Err(misfit()),
             _ if column.is_decimal() && !self.converts_decimals => return Err(misfit()),
             (_, Some(own @ (Logical::Timestamp(..) | Logical::Date)), _) if column.is_integer() => {
-                Write::SinceEpoch(own.column(), self.field.to_owned(), self.warning.clone())
+                Write::SinceEpoch(own.column(), OnceLock::new())
             }
             (Kind::Int | Kind::Long, ..) if column.is_integer() || may_be_whole(&column) && logical.is_none() => {
                 scaled(1, 1)
@@ -127,9 +124,6 @@ impl<'a> Compiler<'a> {
             Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
             Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
                 let text = self.compile(id, all, all).map_err(|_| misfit)?;
-                if let Some(sentence) = bytes_as_text(column, self.field) {
-                    self.warning.get_or_init(|| sentence);
-                }
                 Ok(Write::Text(flat(column), Box::new(text)))
             }
             write => write,
@@ -167,8 +161,7 @@ impl<'a> Compiler<'a> {
         }
         self.converts_decimals = converts_decimals;
         match first.filter(|_| !fits) {
-            // Integers beside floats are of several kinds too.
-            Some(_) if *all == DataType::Float64 => self.kinds(id, kinds, &DataType::Utf8),
+            Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),
         }
     }
@@ -211,7 +204,7 @@ impl<'a> Compiler<'a> {
         };
         let has_choice = choices().count() > 1 && matches!(column, DataType::Struct(own) if own.iter().all(has_place));
         for (index, branch) in (0..).zip(all) {
-            let mut compiler = Compiler { changes: Vec::new(), warning: self.warning.clone(), ..*self };
+            let mut compiler = Compiler { changes: Vec::new(), ..*self };
             let write = match (schema.kind(*branch), column) {
                 (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
                 _ => compiler.compile(*branch, column, whole),
@@ -284,7 +277,6 @@ impl<'a> Compiler<'a> {
                 fields.push(Err(bytes));
                 continue;
             };
-            self.field = &field.name;
             let (column, changes) = (&columns[index], self.changes.len());
             let is_text =
                 branches(schema, field.schema).any(|it| matches!(schema.kind(it), Kind::String | Kind::Bytes));

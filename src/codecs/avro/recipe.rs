@@ -16,6 +16,8 @@
 //! Otherwise a new version is the latest one with the fields that it lacks, and the registry decides whether it is
 //! compatible. Decimals are converted for a field of other numbers only if the subject takes no version with their type.
 
+use std::collections::BTreeSet;
+
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
 use strandline_columns::types::{children, flat};
@@ -29,7 +31,7 @@ use crate::Error;
 use crate::avro::compile::{Compiler, Misfit};
 use crate::avro::evolve::{changed, made, widened};
 use crate::avro::types::branches;
-use crate::avro::write::{Cell, Warning, Write};
+use crate::avro::write::{Cell, Write};
 use crate::decoded::VALUE;
 use crate::given::{merged, merged_field};
 use crate::write_cells::{bytes, is_null, widest};
@@ -47,7 +49,6 @@ pub struct AvroRecipe {
     kinds: Vec<DataType>,
     /// Whether the only column is the value itself.
     alone: bool,
-    warning: Warning,
 }
 
 impl AvroRecipe {
@@ -90,9 +91,9 @@ impl AvroRecipe {
             ([field], true) => field.data_type().clone(),
             _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
         };
-        let recipe = |id, write, warning| {
+        let recipe = |id, write| {
             let kinds = fields.iter().map(|field| widest(field.data_type())).collect();
-            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone, warning }
+            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone }
         };
         let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
         let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
@@ -103,7 +104,7 @@ impl AvroRecipe {
                 let mut compiler = Compiler::new(schema, converts_decimals);
                 let text;
                 (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
-                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write, compiler.warning)),
+                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
                         changed(schema, &compiler.changes).map_err(invalid)?
@@ -131,14 +132,14 @@ impl AvroRecipe {
         let write = compiler.compile(schema.root(), &kind, &all);
         let write = write.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
         if let Some(change) = compiler.changes.pop() {
-            return Err(invalid(change.reason));
+            return Err(invalid(replaces.unwrap_or(change.reason)));
         }
         let mut id = registry.register(&subject, &definition).await;
         // The error of the registry has only a JSON pointer into the generated schema.
         if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
             *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
         }
-        Ok(recipe(id?, write, compiler.warning))
+        Ok(recipe(id?, write))
     }
 }
 
@@ -174,8 +175,8 @@ impl WritesRows for AvroRecipe {
         &self.kinds
     }
 
-    fn warning(&self) -> Option<String> {
-        self.warning.get().cloned()
+    fn warnings(&self) -> BTreeSet<String> {
+        BTreeSet::from_iter(self.write.warnings(VALUE))
     }
 
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {

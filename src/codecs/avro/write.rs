@@ -1,6 +1,6 @@
 //! Writes the cells of a frame as Avro.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
@@ -11,11 +11,9 @@ use strandline_registry::protobuf::wire::{put_varint, zigzag};
 
 use crate::Written;
 use crate::write_cells::{
-    Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, decimal, double, float, integer, is_null, within,
+    Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, decimal, double, float, integer, is_nan, is_null,
+    text_warning, within,
 };
-
-/// The warning about the first row that may be meant otherwise than it was written.
-pub(crate) type Warning = Arc<OnceLock<String>>;
 
 /// How a cell is written.
 #[derive(Debug)]
@@ -27,8 +25,8 @@ pub(crate) enum Write {
         is_long: bool,
         units: (i128, i128),
     },
-    /// An integer for the field of timestamps or dates that has this type and name.
-    SinceEpoch(DataType, String, Warning),
+    /// An integer for a field of timestamps or dates, with its type and the first number that looks like another unit.
+    SinceEpoch(DataType, OnceLock<i128>),
     Float,
     Double,
     /// With whether the column has bytes, which must be UTF-8.
@@ -70,6 +68,21 @@ pub(crate) enum Cell<'a> {
 }
 
 impl Write {
+    /// Returns the warnings about the values of a field, at any depth.
+    pub(crate) fn warnings(&self, field: &str) -> Vec<String> {
+        let inner = |write: &Write| write.warnings(field);
+        match self {
+            Write::SinceEpoch(kind, odd) => Vec::from_iter(odd.get().and_then(|it| mistaken_unit(*it, kind, field))),
+            Write::Text(own, _) => Vec::from_iter(text_warning(own, field)),
+            Write::Record(all) => all.iter().flatten().flat_map(|(name, _, write)| write.warnings(name)).collect(),
+            Write::Union(_, all) | Write::Branches(_, all) => all.iter().flat_map(|(_, it)| inner(it)).collect(),
+            Write::Kinds(all) => all.iter().flat_map(|(_, write)| write).flat_map(inner).collect(),
+            Write::Map(_, all) => all.iter().flat_map(inner).collect(),
+            Write::Array(write) | Write::OrElse(_, write) => inner(write),
+            _ => Vec::new(),
+        }
+    }
+
     /// Writes a cell of a column that was cast to its widest type.
     #[inline]
     pub(crate) fn cell(&self, cell: Cell<'_>, row: usize, out: &mut Vec<u8>) -> Written {
@@ -98,7 +111,7 @@ impl Write {
             (Write::OrElse(_, write), _) => write.checked_cell(cell, row, false, out),
             (Write::Union(null, _) | Write::Branches(null, _), _) if has_null => put_null(null),
             _ if has_null => Err(NOT_NULL.to_owned()),
-            (Write::Union(_, branches), _) => {
+            (Write::Union(null, branches), _) => {
                 let (start, mut first) = (out.len(), None);
                 for (index, write) in branches {
                     long(out, *index);
@@ -106,7 +119,8 @@ impl Write {
                     first.get_or_insert(problem);
                     out.truncate(start);
                 }
-                Err(first.unwrap_or_else(|| OTHER_KIND.to_owned()))
+                let null = null.filter(|_| matches!(cell, Cell::Of(column) if is_nan(column, row)));
+                null.map(|null| long(out, null)).ok_or_else(|| first.unwrap_or_else(|| OTHER_KIND.to_owned()))
             }
             (Write::Branches(null, branches), _) => {
                 let mut set = branches.iter().zip(children()).filter(|(_, child)| !is_null(child, row));
@@ -146,12 +160,11 @@ impl Write {
                 }
                 long(out, if *is_long { within(number, "long")? } else { within::<i32>(number, "int")?.into() });
             }
-            Write::SinceEpoch(kind, name, warning) => {
+            Write::SinceEpoch(kind, odd) => {
                 Write::Integer { is_long: *kind != DataType::Date32, units: (1, 1) }.value(column, row, out)?;
-                if warning.get().is_none()
-                    && let Some(sentence) = mistaken_unit(integer(column, row)?, kind, name)
-                {
-                    warning.get_or_init(|| sentence);
+                let number = integer(column, row)?;
+                if odd.get().is_none() && mistaken_unit(number, kind, "").is_some() {
+                    odd.get_or_init(|| number);
                 }
             }
             Write::Float => out.extend(float(column, row)?.to_le_bytes()),

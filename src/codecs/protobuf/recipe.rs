@@ -13,7 +13,7 @@
 //! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
 //! fields that it lacks in addition, with numbers that no version has used.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array};
@@ -26,7 +26,10 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::Error;
 use crate::avro::recipe::record_name;
-use crate::given::{NAN, has_nan_as_null, is_empty, may_be_text, merged, merged_field, merged_part, written_as};
+use crate::given::{
+    NAN, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_field, merged_for_field,
+    merged_part, written_as,
+};
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, special};
@@ -82,6 +85,14 @@ impl ProtobufRecipe {
                     Err(misfit) => check_registers(registry, &subject, &misfit)?,
                 }
                 let history = registry.history(&subject).await.map_err(Error::from)?;
+                let known = schema.message_at(&path).map_or(&[][..], |(_, message)| &message.fields);
+                let typed: Vec<DataType> = fields.iter().map(|it| merged_for_field(it.data_type())).collect();
+                let exists = |name: &str| known.iter().any(|it| it.name == name);
+                let named: Vec<_> = named
+                    .iter()
+                    .zip(&typed)
+                    .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
+                    .collect();
                 let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
                 (path, next.map_err(Error::Invalid)?)
             }
@@ -111,8 +122,8 @@ impl WritesRows for ProtobufRecipe {
         &self.kinds
     }
 
-    fn warning(&self) -> Option<String> {
-        self.fields.iter().find_map(|put| put.write.warning(&put.name))
+    fn warnings(&self) -> BTreeSet<String> {
+        self.fields.iter().flat_map(|put| put.write.warnings(&put.name)).collect()
     }
 
     fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
@@ -157,13 +168,11 @@ fn compile_message(
             Ok(None) => return Err(format!("column {name:?} is {all}, and its field is {}", field.kind)),
             Err(reason) => return Err(reason),
         };
-        let (number, mut null) = (field.number.unsigned_abs(), (!is_plain).then(Vec::new));
-        if is_plain && has_nan_as_null(column) {
-            let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
-            null = put(number, &write, (&nan, 0), &mut bytes).ok().map(|()| bytes);
-        }
+        let number = field.number.unsigned_abs();
+        let null = if is_plain { place.nan().filter(|_| has_nan_as_null(column)) } else { Some(Vec::new()) };
         let null = (null, absent_id(&kind).filter(|_| !is_required(field)));
-        puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, write });
+        let nan_is_null = !is_plain && all.is_floating() && place.nan().is_none();
+        puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, nan_is_null, write });
     }
     Ok(puts)
 }
@@ -178,6 +187,14 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// Returns the field with the value NaN, if its type has that.
+    fn nan(&self) -> Option<Vec<u8>> {
+        let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
+        let write =
+            self.compile(&self.field.kind, self.field.is_repeated(), nan.data_type(), nan.data_type()).ok()??;
+        put(self.field.number.unsigned_abs(), &write, (&nan, 0), &mut bytes).ok().map(|()| bytes)
+    }
+
     /// Returns how the values of a column are written as a type, or as a list of it; `None` if they do not fit. Among values of
     /// several kinds, one that does not fit becomes text if the field takes that. Otherwise its row fails.
     fn compile(
@@ -199,8 +216,7 @@ impl Place<'_> {
                 let each = each.collect::<Result<Vec<_>, String>>()?;
                 let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing | Write::Null)))
                     || each.iter().all(|(_, write)| write.is_some());
-                if !fits && *all == DataType::Float64 {
-                    // Integers beside floats are of several kinds too.
+                if !fits && has_mixed_numbers(kinds, all) {
                     return self.compile(kind, is_list, &column, &DataType::Utf8);
                 }
                 fits.then(|| {

@@ -11,8 +11,8 @@ use crate::Written;
 use crate::protobuf::types::scalar_type;
 use crate::texts::nanos;
 use crate::write_cells::{
-    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, bytes_as_text, child_of, double, float, integer, is_null,
-    may_be_whole, within,
+    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, double, float, integer, is_nan, is_null, may_be_whole,
+    text_warning, within,
 };
 
 /// How the cells of a column or of a struct's child are written.
@@ -25,6 +25,8 @@ pub(super) struct Put {
     /// The bytes for a null, and the type id of the cells that are left out. Without bytes the field cannot be null, because
     /// its reader would find a default instead.
     pub(super) null: (Option<Vec<u8>>, Option<i8>),
+    /// Whether the column has floats, and the field has none.
+    pub(super) nan_is_null: bool,
     pub(super) write: Write,
 }
 
@@ -56,15 +58,17 @@ pub(super) enum Write {
 }
 
 impl Write {
-    /// Returns the first warning about the values of a field, at any depth.
-    pub(super) fn warning(&self, field: &str) -> Option<String> {
+    /// Returns the warnings about the values of a field, at any depth.
+    pub(super) fn warnings(&self, field: &str) -> Vec<String> {
         match self {
-            Write::Text(own, _) => bytes_as_text(own, field),
-            Write::Group(puts) | Write::Message(puts) => puts.iter().find_map(|put| put.write.warning(&put.name)),
-            Write::Repeated(write) => write.warning(field),
-            Write::Map(.., writes) => writes.iter().find_map(|write| write.warning(field)),
-            Write::Kinds(writes) => writes.iter().find_map(|(_, write)| write.warning(field)),
-            _ => None,
+            Write::Text(own, _) => Vec::from_iter(text_warning(own, field)),
+            Write::Group(puts) | Write::Message(puts) => {
+                puts.iter().flat_map(|it| it.write.warnings(&it.name)).collect()
+            }
+            Write::Repeated(write) => write.warnings(field),
+            Write::Map(.., writes) => writes.iter().flat_map(|write| write.warnings(field)).collect(),
+            Write::Kinds(writes) => writes.iter().flat_map(|(_, write)| write.warnings(field)).collect(),
+            _ => Vec::new(),
         }
     }
 }
@@ -83,7 +87,10 @@ pub(super) fn fits(scalar: Scalar, column: &DataType) -> bool {
 }
 
 pub(super) fn message(puts: &[Put], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Written {
-    let is_set = |put: &&Put| has_value(&put.write, (&columns[put.index], row));
+    let is_set = |put: &&Put| {
+        let column = &columns[put.index];
+        has_value(&put.write, (column, row)) && !(put.nan_is_null && is_nan(column, row))
+    };
     for (at, own) in puts.iter().enumerate() {
         let rival = own.oneof.and_then(|_| puts[..at].iter().filter(is_set).find(|other| other.oneof == own.oneof));
         let column = &columns[own.index];
