@@ -7,9 +7,10 @@ use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, Schema};
 use strandline_codecs::catalog::{Form, ValueSchemas};
-use strandline_codecs::infer::{Look, PIECE, Sample, fitted, header};
+use strandline_codecs::infer::{Look, PIECE, Sample, header};
+use strandline_codecs::json_schema::is_observed;
 use strandline_codecs::json_schema::marks::with_untyped;
-use strandline_columns::Inference;
+use strandline_columns::{Inference, settled};
 use strandline_common::ids::Offset;
 
 use super::ScanError;
@@ -159,11 +160,9 @@ impl Scan {
             let all = Scan::new(self.source.clone(), options)?.samples(INFERRED_FROM as u64);
             all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
         }
-        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |fields| {
-            fitted(schemas, fields, |look| match rows {
-                None => self.look(form, look),
-                Some(_) => Ok(sample.iter().try_for_each(|(data, header)| look(data, header.as_deref()))?),
-            })
+        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |look| match rows {
+            None => self.look(form, look),
+            Some(_) => Ok(sample.iter().try_for_each(|(data, header)| look(data, header.as_deref()))?),
         })
     }
 
@@ -174,7 +173,9 @@ impl Scan {
     /// The errors of [`Scan::infer_schemas`].
     pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
         let schema = self.infer_schemas(schemas, rows)?;
-        Ok(schema.fields().first().map_or(DataType::Null, |key| key.data_type().clone()))
+        Ok(schema.fields().first().map_or(DataType::Null, |key| {
+            if is_observed(key) { settled(key.data_type()) } else { key.data_type().clone() }
+        }))
     }
 
     /// Looks at the records of this scan.

@@ -19,7 +19,7 @@ use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 
 use super::ScanError;
 use strandline_codecs::catalog::ValueSchemas;
-use strandline_codecs::json_schema::marks;
+use strandline_codecs::json_schema::{is_observed, marks};
 use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, Inferred};
@@ -383,17 +383,17 @@ impl Shape {
 
     fn json_field(&self, index: usize) -> DataType {
         let field = self.json.as_ref().and_then(|json| json.fields().get(index));
-        field.map_or(DataType::Null, |field| self.shown_type(field))
+        field.map_or(DataType::Null, |field| self.shown_type(field, false))
     }
 
-    fn shown_type(&self, field: &Field) -> DataType {
-        if self.schemas.is_some() {
-            return laid_out(field.data_type(), self.binary);
-        }
-        match self.inferred {
-            Inferred::No => field.data_type().clone(),
-            Inferred::Types | Inferred::Fields => settled(field.data_type()),
-        }
+    /// Returns whether the parts of a field that have had no value are shown as text.
+    pub(super) fn settles(&self, field: &Field) -> bool {
+        if self.schemas.is_some() { is_observed(field) } else { self.inferred != Inferred::No }
+    }
+
+    fn shown_type(&self, field: &Field, raw: bool) -> DataType {
+        let kind = if self.settles(field) && !raw { settled(field.data_type()) } else { field.data_type().clone() };
+        if self.schemas.is_some() { laid_out(&kind, self.binary) } else { kind }
     }
 
     /// Returns the fields of the value that the columns need: each once, with their schema. All are nullable, because a
@@ -405,11 +405,10 @@ impl Shape {
             _ => None,
         });
         let shown: Vec<usize> = shown.collect();
-        let fields = shown.iter().filter_map(|index| json.fields().get(*index)).map(|field| {
-            let data_type =
-                if raw && self.schemas.is_none() { field.data_type().clone() } else { self.shown_type(field) };
-            field.as_ref().clone().with_data_type(data_type).with_nullable(true)
-        });
+        let fields = shown
+            .iter()
+            .filter_map(|index| json.fields().get(*index))
+            .map(|field| field.as_ref().clone().with_data_type(self.shown_type(field, raw)).with_nullable(true));
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         Some((shown, schema))
     }

@@ -5,7 +5,7 @@ use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
 use strandline_columns::WITHOUT_STRINGS;
 
-use super::schema::{Column, Inferred, Shape};
+use super::schema::{Column, Shape};
 
 impl Shape {
     /// Returns a warning for each column that has text although its values are no strings.
@@ -22,10 +22,10 @@ impl Shape {
 
     /// Returns the columns of a batch in which a number, a list or the like may have become text.
     pub fn untyped<'a>(&'a self, batch: &'a RecordBatch) -> impl Iterator<Item = &'a String> {
-        let json = self.json.as_ref().filter(|_| self.inferred != Inferred::No && self.schemas.is_none());
-        self.columns.iter().zip(batch.columns()).filter_map(move |((name, column), array)| match column {
-            Column::Field(index) => has_untyped(json?.fields().get(*index)?.data_type(), array).then_some(name),
-            _ => None,
+        self.columns.iter().zip(batch.columns()).filter_map(|((name, column), array)| {
+            let Column::Field(index) = column else { return None };
+            let field = self.json.as_ref()?.fields().get(*index)?;
+            (self.settles(field) && has_untyped(field.data_type(), array)).then_some(name)
         })
     }
 }
@@ -33,7 +33,8 @@ impl Shape {
 fn has_untyped(inferred: &DataType, array: &dyn Array) -> bool {
     let is_json = |text: &str| strandline_json::raw::is_json(text.as_bytes());
     match inferred {
-        DataType::Null => array.as_string_opt::<i32>().is_some_and(|texts| texts.iter().flatten().any(is_json)),
+        DataType::Null if array.null_count() < array.len() => arrow_cast::cast(array, &DataType::LargeUtf8)
+            .is_ok_and(|texts| texts.as_string::<i64>().iter().flatten().any(is_json)),
         DataType::List(item) => array.as_list_opt::<i32>().is_some_and(|it| has_untyped(item.data_type(), it.values())),
         DataType::Struct(fields) => array.as_struct_opt().is_some_and(|structs| {
             fields.iter().zip(structs.columns()).any(|(field, array)| has_untyped(field.data_type(), array))

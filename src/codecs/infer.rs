@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ListArray};
-use arrow_schema::{DataType, Fields, Schema};
+use arrow_schema::{DataType, Fields, Schema, TimeUnit};
 use strandline_registry::Parsed;
 use strandline_registry::avro::AvroSchema;
 use strandline_registry::framing::{self, SchemaKey};
@@ -23,7 +23,7 @@ use crate::json_schema::marks::Marks;
 use crate::plan::AsJson;
 use crate::{SchemaBuilder, debezium, json_schema};
 use strandline_columns::join::{joined_fields, joined_messages};
-use strandline_columns::types::{retyped, widened, wider, with_children};
+use strandline_columns::types::{content_of, field_of, retyped, widened, wider, with_children};
 use strandline_columns::{Inference, Inferred};
 use strandline_registry::client::Registered;
 
@@ -38,7 +38,7 @@ type SeenSchema = (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>);
 
 /// What a sample of records has.
 pub struct Sample<'a> {
-    schemas: &'a ValueSchemas,
+    schemas: &'a Arc<ValueSchemas>,
     latest: Option<Registered>,
     /// The schemas that the registry has, with the indexes of Protobuf messages.
     found: BTreeMap<SchemaKey, SeenSchema>,
@@ -54,7 +54,7 @@ pub struct Sample<'a> {
 
 impl<'a> Sample<'a> {
     /// Creates an empty sample.
-    pub fn new(schemas: &'a ValueSchemas) -> Sample<'a> {
+    pub fn new(schemas: &'a Arc<ValueSchemas>) -> Sample<'a> {
         let (found, objects, changes, marks) = Default::default();
         Sample { schemas, latest: None, found, objects, changes, marks, declared: None, other: None }
     }
@@ -153,15 +153,37 @@ fn without_bytes(kind: &DataType) -> DataType {
 /// Gets the value of a record, and the header that may have the id of its schema.
 pub type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
-/// Returns the same columns with types that hold all values that `each` passes on.
-///
-/// # Errors
-/// The registry does not answer; the errors of `each`.
-pub fn fitted<E: From<Error>>(
+/// Returns a type of times with the next finer unit, and any other type as it is.
+fn finer(kind: &DataType) -> DataType {
+    let next =
+        |unit: &TimeUnit| if *unit < TimeUnit::Microsecond { TimeUnit::Microsecond } else { TimeUnit::Nanosecond };
+    match kind {
+        DataType::Timestamp(unit, zone) => DataType::Timestamp(next(unit), zone.clone()),
+        DataType::Time32(unit) | DataType::Time64(unit) => DataType::Time64(next(unit)),
+        DataType::Duration(unit) => DataType::Duration(next(unit)),
+        kind => kind.clone(),
+    }
+}
+
+/// Returns whether one schema has numbers for a column of times. They would mean other times in a finer unit.
+fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
+    match column {
+        DataType::Struct(all) => all.iter().any(|it| has_numbers_as_times(field_of(own, it.name()), it.data_type())),
+        DataType::List(_) | DataType::Map(..) => has_numbers_as_times(content_of(own), content_of(column)),
+        column => column.is_temporal() && own.is_numeric(),
+    }
+}
+
+/// Returns the same columns with types that hold all values that `each` passes on. If `has_text_times` returns true, a
+/// time may have more digits than its schema says.
+fn fitted<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
+    has_text_times: impl Fn(&Fields) -> bool,
     each: impl Fn(Look<'_>) -> Result<(), E>,
 ) -> Result<Fields, E> {
+    // `wider` leads back from nanoseconds, so the finer units are tried first and only once.
+    let mut refines = true;
     loop {
         let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
         let (mut builder, mut overflows) = (new(), HashSet::new());
@@ -173,7 +195,8 @@ pub fn fitted<E: From<Error>>(
             Ok(())
         })?;
         overflows.extend(builder.finish()?.overflows);
-        match widened(&fields, &overflows, &wider) {
+        refines = refines && widened(&fields, &overflows, &finer) != fields && has_text_times(&fields);
+        match widened(&fields, &overflows, if refines { &finer } else { &wider }) {
             wider if wider == fields => return Ok(fields),
             wider => fields = wider,
         }
@@ -191,14 +214,14 @@ impl Sample<'_> {
         Ok(self.latest.is_some() || !self.found.is_empty() || counts_changes && self.declared.is_some())
     }
 
-    /// Returns the columns for a table of this many rows. `fit` widens their types for values that need it.
+    /// Returns the columns for a table of this many rows. Their types hold all values that `each` passes on.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there are records, and none has a schema; the errors of `fit`.
+    /// [`Error::Invalid`] if there are records, and none has a schema; the errors of `each`.
     pub fn finish<E: From<Error>>(
         mut self,
         (topic, rows): (&str, u64),
-        fit: impl FnOnce(Fields) -> Result<Fields, E>,
+        each: impl Fn(Look<'_>) -> Result<(), E>,
     ) -> Result<Schema, E> {
         let (schemas, form, latest) = (self.schemas, self.schemas.form(), self.latest.take());
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
@@ -220,12 +243,18 @@ impl Sample<'_> {
             ))
             .into());
         }
-        let fields = fit(fields)?;
         let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
         let used = all.clone().count();
         let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
         let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
-        Ok(Schema::new(match of_json.filter(|_| form == Form::Value) {
+        let of_json = of_json.filter(|_| form == Form::Value);
+        let has_text_times = |fields: &Fields| {
+            let row = DataType::Struct(fields.clone());
+            let mut each = of_json.iter().flatten().map(|it| DataType::Struct(json_schema::columns(it)));
+            of_json.is_some() && !each.any(|own| has_numbers_as_times(&own, &row))
+        };
+        let fields = fitted(schemas, fields, has_text_times, each)?;
+        Ok(Schema::new(match of_json {
             Some(of_json) => self.marks.put(&fields, &of_json, used),
             None => fields,
         }))

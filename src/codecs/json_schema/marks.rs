@@ -11,7 +11,7 @@ use strandline_registry::json::JsonSchema;
 
 use crate::decoded::VALUE;
 use crate::json_schema::inferred::has_inferred;
-use crate::json_schema::{described, is_single, is_untyped};
+use crate::json_schema::{described, is_any, is_single, is_untyped};
 use strandline_columns::data;
 use strandline_columns::types::{by_name, flat, item_of, pair_of};
 use strandline_json::raw;
@@ -57,7 +57,7 @@ impl Mark {
 /// and a list for items or the values of a map. `kind` is the [`described`] type of its schema.
 fn places(kind: &DataType, column: &DataType) -> Option<Value> {
     match (kind, &flat(column)) {
-        (DataType::Utf8, column) => column.is_string().then_some(Value::Bool(true)),
+        (_, column) if column.is_string() => is_any(kind).then_some(Value::Bool(true)),
         (DataType::Struct(known), DataType::Struct(columns)) => {
             let indexes = by_name(known);
             let each = columns.iter().filter_map(|it| {
@@ -81,6 +81,11 @@ pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bo
 
 /// Returns the [`places`] with which a scan has marked a column.
 pub(crate) fn places_of(column: &Field) -> Option<Value> {
+    scanned_places(column).filter(|places| !places.is_null())
+}
+
+/// Returns the same, and null if the scan has found no such place. A table of an earlier release has only a [`Mark`].
+pub(crate) fn scanned_places(column: &Field) -> Option<Value> {
     serde_json::from_str(column.metadata().get(PLACES)?).ok()
 }
 
@@ -115,7 +120,7 @@ pub fn with_untyped(columns: &Fields, untyped: &HashSet<String>) -> Fields {
     columns.iter().map(put).collect()
 }
 
-fn with_key(column: &Field, key: &str, value: &str) -> FieldRef {
+pub(super) fn with_key(column: &Field, key: &str, value: &str) -> FieldRef {
     let mut column = column.clone();
     column.metadata_mut().insert(key.to_owned(), value.to_owned());
     column.into()
@@ -167,10 +172,7 @@ impl Marks {
         let newest = schemas[..used].last().filter(|it| !has_inferred(it.root().value)).or(schemas.last());
         let places = newest.map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
-            Some(mark) => match (with_key(column, KEY, mark.name()), &places[column.name()]) {
-                (column, Value::Null) => column,
-                (column, own) => with_key(&column, PLACES, &own.to_string()),
-            },
+            Some(mark) => with_key(&with_key(column, KEY, mark.name()), PLACES, &places[column.name()].to_string()),
             None => column.clone(),
         };
         columns.iter().map(put).collect()

@@ -17,15 +17,15 @@ mod scanned;
 pub(crate) mod values;
 pub mod write;
 
-use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
+use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::columns::{fieldless, resolved};
 use crate::decoded::VALUE;
+use strandline_columns::column_name;
 use strandline_columns::join::{joined, joined_fields, merge_fields};
-use strandline_columns::types::{Around, MAX_DIGITS, field, list, map, marked, retyped, with_children};
-use strandline_columns::{column_name, settled};
+use strandline_columns::types::{Around, MAX_DIGITS, by_name, field, list, map, marked, retyped, with_children};
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
 pub(crate) const EXACT: &str = "strandline.type";
@@ -36,10 +36,17 @@ const MAP: &str = "map";
 pub(crate) const STRING: DataType = DataType::LargeUtf8;
 /// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
 const UNTYPED: &str = "strandline.untyped";
+/// The key in the metadata of a field that [`is_observed`].
+const OBSERVED: &str = "strandline.observed";
 
 /// Returns whether a field is the mark [`UNTYPED`].
 pub(crate) fn is_untyped(field: &FieldRef) -> bool {
     field.metadata().contains_key(UNTYPED)
+}
+
+/// Returns whether a [`described`] type allows values of several types.
+fn is_any(kind: &DataType) -> bool {
+    *kind == DataType::Utf8 || matches!(kind, DataType::Struct(fields) if fields.iter().any(is_untyped))
 }
 
 /// Returns the values of [`EXACT`] with their types, except those of decimals.
@@ -202,8 +209,17 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
             _ => declared.clone(),
         }
     }
-    let DataType::Struct(observed) = settled(&DataType::Struct(observed.clone())) else { return declared.clone() };
-    merge_fields(declared, &observed, merge)
+    let names = by_name(observed);
+    let with_mark = |it: &FieldRef| match names.contains_key(it.name().as_str()) {
+        true => marks::with_key(it, OBSERVED, ""),
+        false => it.clone(),
+    };
+    merge_fields(declared, observed, merge).iter().map(with_mark).collect()
+}
+
+/// Returns whether values in JSON have a field. A scan shows its parts without values as text, as in plain JSON.
+pub fn is_observed(field: &Field) -> bool {
+    field.metadata().contains_key(OBSERVED)
 }
 
 /// Returns the column for a schema that may have others in it.

@@ -17,9 +17,9 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
-use crate::json_schema::marks::{Mark, only_value};
+use crate::json_schema::marks::{Mark, only_value, scanned_places};
 use crate::json_schema::write::{MAX_PARTS, parts, types};
-use crate::json_schema::{described, is_single, is_untyped};
+use crate::json_schema::{described, is_any, is_single};
 use strandline_columns::encoder::JSON;
 use strandline_columns::types::{by_name, flat};
 use strandline_columns::types::{children, item_of};
@@ -86,37 +86,38 @@ enum Texts<'a> {
 
 impl<'a> Texts<'a> {
     /// Returns the places of a column, if it has any. `kind` is the [`described`] type of the schemas in `nodes`.
+    /// `scanned` has the places at which a scan has returned JSON; `true` stands for all.
     fn of(
         schema: &'a JsonSchema,
         nodes: &dyn Fn() -> Vec<Node<'a>>,
         kind: &DataType,
         column: &Field,
-        is_scanned: bool,
+        scanned: &Value,
     ) -> Option<Texts<'a>> {
-        let is_scanned = is_scanned || Mark::of(column).is_some();
+        let marked = Mark::of(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
+        let scanned = marked.as_ref().unwrap_or(scanned);
+        let part = |own| if scanned.is_boolean() { scanned } else { own };
         let each = |keywords: &[&str], kind: &DataType, column: &Field| {
             let get = |part: &'a Value| {
                 let listed = |value: &'a Value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
                 keywords.iter().filter_map(|keyword| part.get(*keyword)).flat_map(listed).collect()
             };
-            let texts = Texts::of(schema, &|| within(schema, &nodes(), &get), kind, column, is_scanned)?;
+            let texts = Texts::of(schema, &|| within(schema, &nodes(), &get), kind, column, part(&scanned[0]))?;
             Some(Texts::Each(Box::new(texts)))
         };
         let last = |entries: &Field| children(entries.data_type()).pop();
         match (kind, &flat(column.data_type())) {
-            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => {
-                let is_any = match kind {
-                    DataType::Struct(fields) => fields.iter().any(is_untyped),
-                    kind => *kind == DataType::Utf8,
-                };
-                (is_any && column.extension_type_name() != Some(JSON)).then(|| Texts::Here(nodes(), is_scanned))
-            }
+            (_, own) if own.is_string() => (is_any(kind) && column.extension_type_name() != Some(JSON))
+                .then(|| Texts::Here(nodes(), *scanned == true)),
             (DataType::Struct(known), DataType::Struct(columns)) => {
                 let (indexes, nodes) = (by_name(known), nodes());
                 let places = columns.iter().filter_map(|column| {
                     let (name, index) = (column.name(), *indexes.get(column.name().as_str())?);
                     let own = || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
-                    Some((name.clone(), Texts::of(schema, &own, known[index].data_type(), column, is_scanned)?))
+                    Some((
+                        name.clone(),
+                        Texts::of(schema, &own, known[index].data_type(), column, part(&scanned[name]))?,
+                    ))
                 });
                 let places: HashMap<_, _> = places.collect();
                 (!places.is_empty()).then_some(Texts::Object(places))
@@ -156,7 +157,7 @@ impl<'a> Restorer<'a> {
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
         };
         let root = schema.root();
-        let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, top == Top::Single);
+        let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == Top::Single));
         let has_json_value = columns.iter().any(|it| it.name() == VALUE && it.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, Top::Either | Top::Mixed | Top::Unknown);
         is_needed.then_some(Restorer { root, top, texts, has_json_value })
