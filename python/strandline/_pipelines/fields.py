@@ -109,6 +109,15 @@ def as_text(kind: pa.DataType, is_chosen: Callable[[pa.DataType], bool] = pa.typ
     return pa.string() if is_chosen(kind) else kind
 
 
+def with_nulls(shown: pa.DataType, inferred: pa.DataType) -> pa.DataType:
+    """Return the type of a scan's column with null for the parts that it shows as text because they have no value."""
+    if pa.types.is_struct(shown):
+        return pa.struct([it.with_type(with_nulls(it.type, own.type)) for it, own in zip(shown, inferred, strict=True)])
+    if pa.types.is_list(shown):
+        return pa.list_(shown.value_field.with_type(with_nulls(shown.value_type, inferred.value_type)))
+    return inferred if pa.types.is_null(inferred) else shown
+
+
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     """Return a table with the types of a schema that has the same columns."""
     for at, field in enumerate(schema):

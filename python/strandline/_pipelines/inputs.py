@@ -23,10 +23,10 @@ from strandline._pipelines.fields import (
     leaves,
     paths,
     with_floats,
+    with_nulls,
 )
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
-from strandline._pipelines.times import is_text
 from strandline._pipelines.watermarks import Upstream, topic_of
 from strandline._scans import reading
 
@@ -66,6 +66,15 @@ def topic_id(scan: Scan) -> str | None:
 def _inferred(scan: NativeScan) -> pa.Schema:
     """Return the fields that a scan has inferred. One without a value has the type null."""
     return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
+
+
+def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
+    """Return the batches of a scan that has all fields, with the type null for those without values."""
+    table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
+    names = [name for name, content in scan.columns if content == "field"]
+    kinds = dict(zip(names, _inferred(scan).types, strict=True)) if names else {}
+    fields = [it.with_type(with_nulls(it.type, kinds[it.name])) if it.name in kinds else it for it in table.schema]
+    return conformed(table, pa.schema(fields))
 
 
 def _loaded(text: str | None) -> pa.Schema | None:
@@ -163,7 +172,7 @@ class Reader:
                 if self._infers:
                     self._continue_with(_inferred(scan._native))
                 else:
-                    self._with_known_fields(self._without_errors(scan.schema.empty_table()))
+                    self._with_known_fields(self._without_errors(_table(scan._native)))
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
             if self._named - {*OF_RECORDS, *self.fields.names, *(f"value.{it}" for it in self.fields.names)}:
@@ -177,7 +186,7 @@ class Reader:
         elif self._has_fields and self.options["value"] != "json":
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
-                self._with_known_fields(self._without_errors(reading.schema(scan).empty_table()))
+                self._with_known_fields(self._without_errors(_table(scan)))
         return self.fields != known
 
     def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
@@ -305,7 +314,7 @@ class Reader:
     def _records(self, ranges: Ranges) -> pa.Table:
         """Return the table of a scan whose values are no JSON."""
         try:
-            return self._scan(ranges).to_pyarrow()
+            return _table(*reading.whole(self._scan(ranges)._native, False, False))
         except ValueError as error:
             if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise
@@ -344,11 +353,6 @@ class Reader:
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
         own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
-        for at, it in enumerate(table.schema):
-            # A scan makes text of a field that no schema declares and that has no value.
-            may_be_undeclared = self.options["value"] == "debezium" or it.name in known.names
-            if may_be_undeclared and it.name not in own and is_text(it.type) and table[at].null_count == len(table):
-                table = table.set_column(at, it.name, pa.nulls(table.num_rows))
         table = concat([table.select(own).slice(0, 0), known.empty_table(), table])
         unprefixed = {f"value.{name}": name for name in OF_RECORDS}
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]

@@ -134,3 +134,14 @@ def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluste
     assert "headers" not in plain.columns
     named = {"events": sl.rows("in", columns=["headers"])}
     assert pipeline(cluster, "SELECT len(headers) FROM events", inputs=named, window=None).preview().item() == 1
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+def test_a_field_of_a_schema_gets_the_type_of_its_first_value(cluster: sl.Cluster, form: str) -> None:
+    rows = [{"tip": None, "card": {"fee": None}, "sizes": []}, {"tip": 4, "card": {"fee": 0.5}, "sizes": [1]}]
+    inputs = {"events": sl.rows("in", value_format="schema")}
+    for row in rows:
+        with cluster.producer() as producer:
+            producer.send_table("in", [row], value_format=form)
+        pipeline(cluster, "SELECT tip, card, sizes FROM events", inputs=inputs, window=None).run(until="end")
+    assert cluster.topic("out").to_pyarrow(value_format="json", columns=["value"]).to_pylist() == rows
