@@ -183,7 +183,7 @@ impl ValueSchemas {
     }
 
     /// Returns the key or value of a record, and the header that may have the id of its schema.
-    fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+    pub fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         let data = if self.form == Form::Key { record.key } else { record.value };
         let header = record.headers.into_iter().find(|header| header.key == self.form.header());
         Some((data?, header.and_then(|header| header.value)))

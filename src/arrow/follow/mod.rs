@@ -13,6 +13,7 @@
 
 mod gathered;
 mod steering;
+mod widening;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -389,16 +390,22 @@ impl Follow {
         Ok(())
     }
 
+    fn decode(&self) -> Result<Finished, ScanError> {
+        let mut rows = Rows::new(&self.shape, self.schema.clone(), usize::MAX, false);
+        self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
+        rows.finish()
+    }
+
     /// Returns the collected rows as a record batch, up to a record that cannot be decoded: that one is reported next.
     fn hand_out(&mut self) -> Result<RecordBatch, ScanError> {
         if self.infers {
             self.infer()?;
         }
-        let mut rows = Rows::new(&self.shape, self.schema.clone(), usize::MAX, false);
-        for batch in &self.gathered.batches {
-            rows.add_fetched(batch);
+        let mut decoded = self.decode()?;
+        if decoded.misfits && self.widen() {
+            decoded = self.decode()?;
         }
-        let Finished { batch: made, failed, notices, .. } = rows.finish()?;
+        let Finished { batch: made, failed, notices, .. } = decoded;
         if let (0, Some(error)) = (made.num_rows(), failed) {
             return Err(error);
         }

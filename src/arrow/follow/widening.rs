@@ -1,0 +1,67 @@
+//! Widens the columns of a followed topic for records with later schemas, such as an `int` that has become a `long`.
+//!
+//! A column gets the join of its type and that of the new values. If the two conflict it keeps its type, so that an odd
+//! record is reported and makes no text of all numbers after it.
+
+use std::sync::Arc;
+
+use arrow_schema::{DataType, FieldRef, Fields, Schema};
+use strandline_client::consumer::FetchedBatch;
+use strandline_codecs::KEY;
+use strandline_codecs::catalog::ValueSchemas;
+use strandline_codecs::infer::{Look, Sample};
+use strandline_columns::join::joined;
+use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
+
+use super::Follow;
+
+impl Follow {
+    /// Widens the columns for the collected rows, whose schemas are loaded. Returns whether a type has changed.
+    pub(super) fn widen(&mut self) -> bool {
+        let mut shape = self.shape.clone();
+        if let (Some(schemas), Some(json)) = (&shape.schemas, &mut shape.json) {
+            let found = self.collected_type(schemas);
+            let wider =
+                |it: &FieldRef| retyped(it, grown(it.data_type(), field_of(&found, it.name()), self.shape.settles(it)));
+            *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
+        }
+        if let Some((schemas, kind)) = &mut shape.key_schemas {
+            *kind = grown(kind, field_of(&self.collected_type(schemas), KEY), false);
+        }
+        self.schema = shape.schema();
+        std::mem::replace(&mut self.shape, shape) != self.shape
+    }
+
+    /// Returns the struct that a scan of the collected rows would infer. It is null if they give no columns; decoding
+    /// them then reports why.
+    fn collected_type(&self, schemas: &Arc<ValueSchemas>) -> DataType {
+        let each = |look: Look<'_>| {
+            let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
+            records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| look(data, header))
+        };
+        let mut sample = Sample::new(schemas);
+        let found =
+            each(&mut |data, header| sample.add(data, header)).and_then(|()| sample.finish((&self.topic, 0), each));
+        found.map_or(DataType::Null, |schema| DataType::Struct(schema.fields))
+    }
+}
+
+/// Returns the type of a column as the module says. With `is_settled`, its parts without values are already shown as text.
+fn grown(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
+    let content = || grown(content_of(known), content_of(found), is_settled);
+    match (known, pair_of(known)) {
+        (DataType::Null, _) => {
+            if is_settled {
+                DataType::Null
+            } else {
+                found.clone()
+            }
+        }
+        (DataType::Struct(_), _) => {
+            with_children(known, |_, it| grown(it.data_type(), field_of(found, it.name()), is_settled))
+        }
+        (DataType::List(_), _) => list(content()),
+        (_, Some((key, _))) => map(key.clone(), content()),
+        _ => Some(joined(known, found)).filter(|both| *both != DataType::Utf8).unwrap_or_else(|| known.clone()),
+    }
+}

@@ -1,0 +1,155 @@
+"""A value that its schema allows is read with its type, whatever the first records of the topic had."""
+
+from __future__ import annotations
+
+import datetime as dt
+import enum
+import json
+import math
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.schemas import Subject, avro, logical, record
+
+NOON = dt.datetime(2025, 1, 1, 12)
+both_formats = pytest.mark.parametrize("form", ["avro", "protobuf"])
+
+
+def send(topic: Subject, form: str, *tables: Any) -> None:
+    for table in tables:
+        assert topic.producer.send_table(topic.topic, table, value_format=form).failed == []
+
+
+def follow(topic: Subject, **options: Any) -> sl.Stream:
+    return topic.cluster.topic(topic.topic).stream(value_format="schema", max_wait=0, **options)
+
+
+@pytest.mark.parametrize("errors", ["raise", "null"])
+@pytest.mark.parametrize(
+    ("form", "first", "later"),
+    [
+        ("avro", None, 2.5),
+        ("avro", None, {"a": "b"}),
+        ("avro", [], ["a"]),
+        ("avro", {"a": None}, {"a": NOON}),
+        ("json-schema", Decimal("1.5"), Decimal("1.25")),
+        ("json-schema", {"a": 1}, {"a": 1.5}),
+        ("json-schema", NOON, pd.Timestamp(NOON).replace(nanosecond=1)),
+    ],
+    ids=str,
+)
+def test_a_stream_widens_a_column(topic: Subject, errors: str, form: str, first: object, later: object) -> None:
+    send(topic, form, [{"id": 0, "x": first}])
+    with follow(topic, errors=errors, columns={"own": "x"}) as stream:
+        for cell in (first, later, first):
+            send(topic, form, [{"id": 0, "x": cell}])
+            batch = next(stream)
+            assert (batch["own"].to_pylist(), batch.schema) == ([cell], stream.schema)
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "cell"),
+    [
+        ("int", "long", 2**40),
+        ("float", "double", 0.1),
+        ("long", "double", 0.5),
+        (logical("long", "local-timestamp-millis"), logical("long", "local-timestamp-micros"), NOON),
+    ],
+    ids=str,
+)
+def test_a_stream_follows_a_promotion_in_keys_and_values(topic: Subject, first: Any, later: Any, cell: object) -> None:
+    for part in ("key", "value"):
+        topic.register(record("R", x=first), subject=f"{topic.topic}-{part}")
+    with follow(topic, key_format="schema", columns=["key", "x"]) as stream:
+        schema = record("R", x=later)
+        data = b"\0" + topic.register(schema).to_bytes(4, "big") + avro(schema, {"x": cell})
+        topic.producer.send(topic.topic, data, key=data)
+        assert next(stream).to_pylist() == [{"key": {"x": cell}, "x": cell}]
+
+
+def test_a_stream_makes_no_text_of_its_numbers(topic: Subject) -> None:
+    send(topic, "json-schema", [{"x": {"a": 1}}])
+    with follow(topic) as stream:
+        send(topic, "json-schema", [{"x": {"a": "n/a"}}])
+        with pytest.raises(sl.errors.InvalidRecordError, match="n/a"):
+            next(stream)
+
+
+def test_a_stream_warns_of_numbers_in_a_property_that_had_no_value(topic: Subject) -> None:
+    send(topic, "json-schema", [{"x": None}])
+    with follow(topic) as stream:
+        send(topic, "json-schema", [{"x": 2.5}])
+        with pytest.warns(UserWarning, match="column x had no value"):
+            assert next(stream)["x"].to_pylist() == ["2.5"]
+
+
+@pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [0.5]), ({"a": None}, {"a": True})], ids=str)
+def test_a_rare_value_of_an_open_schema_keeps_its_type(topic: Subject, usual: object, rare: object) -> None:
+    number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
+    rows = [{"id": at, "x": rare if at == 1000 else usual} for at in range(4000)]
+    topic.send(number, *(json.dumps(row).encode() for row in rows))
+    assert topic.rows()[1000] == rows[1000]
+    assert topic.scan().to_duckdb().filter("id = 1000").select("x").fetchall() == [(rare,)]
+
+
+@pytest.mark.parametrize(
+    ("first", "later"),
+    [
+        (pa.timestamp("ms", "UTC"), pa.timestamp("us", "UTC")),
+        (pa.timestamp("us"), pa.timestamp("ns")),
+        (pa.time32("ms"), pa.time64("us")),
+        (pa.time64("us"), pa.time64("ns")),
+        (pa.duration("us"), pa.duration("ns")),
+    ],
+    ids=str,
+)
+def test_a_time_with_more_digits_than_its_mark_stays_a_time(topic: Subject, first: Any, later: Any) -> None:
+    columns = [pa.array([1], kind) for kind in (first, later)]
+    send(topic, "json-schema", *(pa.table({"x": column}) for column in columns))
+    assert topic.scan().to_pyarrow()["x"] == pa.chunked_array([column.cast(later) for column in columns])
+
+
+@both_formats
+@pytest.mark.parametrize("cell", [2, "a", True, {"a": 1}], ids=str)
+def test_nan_is_null_in_an_optional_field_without_floats(topic: Subject, form: str, cell: object) -> None:
+    full, gap = {"x": cell}, {"x": math.nan}
+    send(topic, form, [full], [full, gap], [gap], [gap, {}], pl.DataFrame([gap]))
+    assert [row["x"] for row in topic.rows()] == [cell, cell, *[None] * 5]
+    assert topic.latest()["version"] == 1
+
+
+@both_formats
+@pytest.mark.parametrize("cells", [[Decimal("1.5"), 0], [5, "a"], [{"a": 1}, {"a": "b"}], [2**63]], ids=str)
+def test_values_that_become_text_cause_a_warning(topic: Subject, form: str, cells: list[object]) -> None:
+    with pytest.warns(UserWarning, match="field x is text"):
+        send(topic, form, [{"x": cell} for cell in cells])
+
+
+@both_formats
+def test_an_enum_makes_a_new_field_within_a_record(topic: Subject, form: str) -> None:
+    class State(enum.Enum):
+        PAID = "paid"
+
+    send(topic, form, [{"x": {"a": 1}}], [{"x": {"a": 2, "state": State.PAID}}])
+    assert topic.rows()[1] == {"x": {"a": 2, "state": "paid"}}
+
+
+@pytest.mark.parametrize("beside", [{}, {"type": "integer"}], ids=str)
+def test_a_declared_string_stays_one_under_a_wider_schema(new: Callable[[], Subject], beside: object) -> None:
+    def schema(kind: object) -> object:
+        inner = {"type": "object", "properties": {"zip": {"type": kind}, "other": beside}}
+        return {"type": "object", "properties": {"to": inner}}
+
+    topic, value = new(), {"to": {"zip": "10115", "other": 5}}
+    topic.send(topic.register(schema("string"), "JSON"), json.dumps(value).encode())
+    topic.register(schema(["string", "integer"]), "JSON")
+    with pytest.warns(UserWarning, match="as (a )?string"):
+        send(topic, "json-schema", topic.scan(columns=["value"]))
+    assert [json.loads(message.value[5:]) for message in topic.messages()] == [value] * 2
