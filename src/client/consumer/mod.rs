@@ -95,9 +95,9 @@ pub struct Consumer {
     /// The commit before partitions are revoked. Meanwhile no records are returned, and polls do not wait for it beyond
     /// their timeout.
     last_commit: Option<LastCommit>,
-    /// Topics that are read whole but do not exist yet.
-    missing: Vec<Arc<str>>,
-    /// When they are looked up again, on the monotonic clock.
+    /// Topics that are read whole, each with the number of its assigned partitions. That is 0 until the topic exists.
+    whole: Vec<(Arc<str>, usize)>,
+    /// When they may be looked up again, on the monotonic clock.
     next_look: Duration,
     /// Events that the next poll returns, kept in case a poll is dropped before it returns them.
     events: Vec<RebalanceEvent>,
@@ -136,7 +136,7 @@ impl Consumer {
             group,
             revoked: Vec::new(),
             last_commit: None,
-            missing: Vec::new(),
+            whole: Vec::new(),
             next_look: Duration::ZERO,
             events: Vec::new(),
             next_commit,
@@ -193,7 +193,7 @@ impl Consumer {
             return Err(ClientError::invalid("partitions were assigned: unsubscribe before subscribing to topics"));
         }
         self.subscription = subscription;
-        self.missing.clear();
+        self.whole.clear();
         Ok(())
     }
 
@@ -207,7 +207,7 @@ impl Consumer {
             return Err(ClientError::invalid("topics are subscribed to: unsubscribe before assigning partitions"));
         }
         self.subscription = Subscription::Assigned;
-        self.missing.clear();
+        self.whole.clear();
         self.assignment.lock().set(partitions);
         self.fetcher.drive();
         Ok(())
@@ -253,7 +253,7 @@ impl Consumer {
                 self.leave("unsubscribed").await;
             }
             self.subscription = Subscription::None;
-            self.missing.clear();
+            self.whole.clear();
             self.assignment.lock().clear();
         })
     }
@@ -293,7 +293,7 @@ impl Consumer {
             let deadline = self.now() + timeout;
             loop {
                 self.auto_commit();
-                self.look_for_missing();
+                self.assign_new_partitions();
                 if self.subscription.is_shared() {
                     let events = self.step()?;
                     if !events.is_empty() {

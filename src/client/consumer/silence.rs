@@ -87,7 +87,7 @@ impl Consumer {
     fn awaits_new_records(&self) -> bool {
         let view = self.network.view();
         let is_missing = |topic: &String| !view.topics.contains_key(topic.as_str());
-        if !self.missing.is_empty() || self.subscription().iter().any(is_missing) {
+        if self.missing().next().is_some() || self.subscription().iter().any(is_missing) {
             return false;
         }
         let assignment = self.assignment.lock();
@@ -132,7 +132,7 @@ impl Consumer {
         let reader = self.reader();
         let mut topics: Vec<String> = self.subscription().into_iter().collect();
         topics.extend(reader.positions.keys().map(|partition| partition.topic.clone()));
-        topics.extend(self.missing.iter().map(|topic| topic.to_string()));
+        topics.extend(self.missing().map(|topic| topic.to_string()));
         topics.sort();
         topics.dedup();
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());

@@ -1,4 +1,4 @@
-//! Reads all partitions of topics without a group, including topics that do not exist yet.
+//! Reads all partitions of topics without a group, including topics and partitions that do not exist yet.
 
 use std::sync::Arc;
 
@@ -21,43 +21,48 @@ impl Consumer {
     pub fn assign_topics<'a>(&'a mut self, topics: &'a [String]) -> BoxFuture<'a, Result<Vec<Arc<str>>>> {
         Box::pin(async move {
             let (create, within) = (self.config.allow_auto_create, self.config.api_timeout);
-            let (mut partitions, mut missing) = (Vec::new(), Vec::new());
+            let mut whole = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();
                 match self.network.topic_soon(&name, create, within, MISSING).await {
-                    Ok(view) => partitions.extend(all_of(&name, view.partitions.len())),
-                    Err(error) if error.is_missing_topic() && within > MISSING => missing.push(name),
+                    Ok(view) => whole.push((name, view.partitions.len())),
+                    Err(error) if error.is_missing_topic() && within > MISSING => whole.push((name, 0)),
                     Err(error) => return Err(error),
                 }
             }
-            self.assign(partitions)?;
-            for topic in &missing {
+            self.assign(whole.iter().flat_map(|(topic, count)| all_of(topic, *count)))?;
+            self.whole = whole;
+            for topic in self.missing() {
                 tracing::warn!("topic {topic} does not exist: this consumer reads nothing of it until it is created");
             }
-            self.missing.clone_from(&missing);
-            Ok(missing)
+            Ok(self.missing().cloned().collect())
         })
     }
 
-    /// Assigns the topics that were missing and exist now.
-    pub(super) fn look_for_missing(&mut self) {
-        if self.missing.is_empty() {
+    /// Returns the topics that are read whole but do not exist yet.
+    pub(super) fn missing(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.whole.iter().filter(|(_, assigned)| *assigned == 0).map(|(topic, _)| topic)
+    }
+
+    /// Assigns the partitions that these topics have got since the last poll.
+    pub(super) fn assign_new_partitions(&mut self) {
+        if self.whole.is_empty() {
             return;
         }
         let view = self.network.view();
-        let (found, missing) = self.missing.drain(..).partition(|topic| view.topics.contains_key(topic));
-        self.missing = missing;
-        for topic in &found as &Vec<Arc<str>> {
-            let mut assignment = self.assignment.lock();
-            for name in all_of(topic, view.topics.get(topic).map_or(0, |topic| topic.partitions.len())) {
+        for (topic, assigned) in &mut self.whole {
+            while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
+                let (name, mut assignment) = (TopicPartition::new(&**topic, *assigned as i32), self.assignment.lock());
                 assignment.add(name.clone());
                 // All its records are newer than this consumer.
                 assignment.seek(&name, Position::Reset(EARLIEST));
+                *assigned += 1;
             }
         }
-        if !self.missing.is_empty() && self.now() >= self.next_look {
+        let is_old = self.network.age() >= self.network.config().metadata_max_age;
+        if (is_old || self.missing().next().is_some()) && self.now() >= self.next_look {
             self.next_look = self.now() + self.config.retry.longest;
-            self.fetcher.refresh(Some(self.missing.clone()));
+            self.fetcher.refresh(Some(self.whole.iter().map(|(topic, _)| topic.clone()).collect()));
         }
     }
 }

@@ -347,3 +347,11 @@ def test_a_position_is_not_used_in_a_topic_that_was_created_again(
                 read(1)
             consumer.seek(name, 0)
         assert read(5) == "vwxyz"
+
+
+def test_a_consumer_without_a_group_reads_added_partitions(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.consumer(topic.name, metadata_max_age_ms=50) as consumer:
+        cluster.admin().create_partitions(topic.name, 5)
+        with cluster.producer() as producer:
+            producer.send(topic.name, "new", partition=4)
+        assert [message.value for message in consumer.poll(timeout=30)] == [b"new"]
