@@ -12,7 +12,7 @@ use arrow_array::{Array, ArrayRef, ListArray, RecordBatch, StringArray, StructAr
 use arrow_cast::cast;
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, DataType, Field, Fields, SchemaRef, TimeUnit};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::Failure;
 use super::output::Output;
@@ -21,6 +21,7 @@ use super::scan::Format;
 use super::table::Table;
 use strandline_columns::encoder::Objects;
 use strandline_common::datetime;
+use strandline_json::raw;
 use strandline_json::write::Style;
 
 /// The largest number of characters in a table's cell.
@@ -69,13 +70,13 @@ impl RowWriter {
                     self.write_names(output)?;
                 }
                 for row in parsed(&lines(batch)?) {
-                    let cells: Vec<String> = row?.values().map(|value| quoted(&plain(value))).collect();
+                    let cells: Vec<String> = row.iter().map(|value| quoted(&plain(value))).collect();
                     writeln!(output, "{}", cells.join(","))?;
                 }
             }
             Format::Table => {
                 for row in parsed(&lines(batch)?) {
-                    let values = row?.into_iter().map(|(_, value)| clipped(value));
+                    let values = row.into_iter().map(clipped);
                     if self.most.is_none_or(|most| self.rows < most) {
                         self.table.row(values);
                     }
@@ -135,8 +136,31 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     Ok(lines)
 }
 
-fn parsed(lines: &[u8]) -> impl Iterator<Item = serde_json::Result<Map<String, Value>>> {
-    lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(serde_json::from_slice)
+/// Returns the cells of each line.
+fn parsed(lines: &[u8]) -> impl Iterator<Item = Vec<Value>> {
+    let rows = lines.split(|byte| *byte == b'\n').filter_map(raw::members);
+    let cell = |json| exact(json).unwrap_or_else(|| String::from_utf8_lossy(json).into());
+    rows.map(move |row| row.into_iter().map(|(_, json)| cell(json)).collect())
+}
+
+/// Returns a value; `None` if it has a number whose digits a double would change. `serde_json` would read the last digit of
+/// some doubles wrongly.
+fn exact(json: &[u8]) -> Option<Value> {
+    let digits = |number: &str| {
+        let all: String = number.chars().take_while(|it| *it != 'e').filter(char::is_ascii_digit).collect();
+        all.trim_matches('0').to_owned()
+    };
+    match json.first()? {
+        b'{' => raw::members(json)?.into_iter().map(|(name, part)| Some((name, exact(part)?))).collect(),
+        b'[' => raw::items(json)?.into_iter().map(exact).collect(),
+        _ => match serde_json::from_slice(json).ok()? {
+            Value::Number(number) if number.is_f64() => {
+                let text = str::from_utf8(json).ok()?;
+                Some(Value::from(text.parse::<f64>().ok()?)).filter(|it| digits(&it.to_string()) == digits(text))
+            }
+            value => Some(value),
+        },
+    }
 }
 
 fn retyped((field, column): (&Arc<Field>, &ArrayRef)) -> Field {
@@ -160,7 +184,7 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
             let parts = column.as_struct();
             let columns: Vec<ArrayRef> = parts.columns().iter().map(readable).collect::<Result<_, _>>()?;
             let fields = fields.iter().zip(&columns).map(retyped).collect();
-            Arc::new(StructArray::try_new(fields, columns, parts.nulls().cloned())?)
+            Arc::new(StructArray::try_new_with_length(fields, columns, parts.nulls().cloned(), parts.len())?)
         }
         DataType::List(item) => {
             let list = column.as_list::<i32>();
@@ -254,6 +278,28 @@ mod tests {
         {"partition":0,"at":"2013-01-01T05:15:00.250Z","value":"a \"long\",\nvalue �","mean":2.5,"headers":[{"key":"a","value":"é"}]}
         {"partition":11,"at":"1970-01-01T00:00:00.000Z","value":null,"mean":null,"headers":[]}
         "#);
+    }
+
+    fn cells_of(column: ArrayRef) -> Vec<String> {
+        let lines = lines(&RecordBatch::try_from_iter([("x", column)]).unwrap()).unwrap();
+        parsed(&lines).flatten().map(|cell| plain(&cell)).collect()
+    }
+
+    #[test]
+    fn a_cell_has_all_digits_of_its_number() {
+        let doubles: Vec<f64> = (1..1000).map(|it| 1.7f64.powi(it - 500)).collect();
+        let expected: Vec<String> = doubles.iter().map(|it| Value::from(*it).to_string()).collect();
+        assert_eq!(cells_of(Arc::new(Float64Array::from(doubles))), expected);
+        let texts = ["1.5", "-12345678901234567890.25"];
+        let decimals = cast(&StringArray::from(texts.to_vec()), &DataType::Decimal128(38, 2)).unwrap();
+        assert_eq!(cells_of(decimals.clone()), texts);
+        let inner = StructArray::try_from(vec![("a", decimals)]).unwrap();
+        assert_eq!(cells_of(Arc::new(inner)), texts.map(|it| format!("{{\"a\":{it}}}")));
+    }
+
+    #[test]
+    fn an_object_without_fields_is_a_cell() {
+        assert_eq!(cells_of(Arc::new(StructArray::new_empty_fields(1, None))), ["{}"]);
     }
 
     #[test]
