@@ -265,6 +265,12 @@ impl Csv {
             }
             count += 1;
         }
+        if let Some(line) = rows.reader.get_ref().stray_mark.map(|line| line + rows.taken) {
+            notices.push(format!(
+                "line {line} has text after a closing quotation mark. Both marks are left out, and all lines between them are \
+                 one cell: quote each such cell whole, and double the marks within it"
+            ));
+        }
         if let Some((line, count)) = rows.empty {
             let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
             notices.push(format!("line {line}{others} is not sent: it has no values"));

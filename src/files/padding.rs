@@ -27,11 +27,14 @@ pub(crate) struct Unpadded<R> {
     /// The index of the next byte of `input`.
     at: usize,
     state: State,
+    line: u64,
+    /// The first line with text directly after the closing quotation mark of a cell.
+    pub(crate) stray_mark: Option<u64>,
 }
 
 impl<R: Read> Unpadded<R> {
     pub(crate) fn new(source: R, separator: u8) -> Unpadded<R> {
-        Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart }
+        Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart, line: 1, stray_mark: None }
     }
 
     /// Returns whether the text has ended within a quoted cell.
@@ -103,10 +106,15 @@ impl<R: Read> Read for Unpadded<R> {
             let Some(byte) = self.peek(0)? else { return Ok(written) };
             self.at += 1;
             *slot = byte;
+            self.line += u64::from(byte == b'\n');
             self.state = match (self.state, byte) {
                 (State::Quoted, b'"') => State::AfterMark,
                 (State::Quoted, _) | (State::CellStart | State::AfterMark, b'"') => State::Quoted,
                 _ if self.ends_cell(byte) => State::CellStart,
+                (State::AfterMark, _) => {
+                    self.stray_mark.get_or_insert(self.line);
+                    State::Unquoted
+                }
                 _ => State::Unquoted,
             };
         }

@@ -199,3 +199,19 @@ fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
     assert_eq!(read("x,y\nz,1\na,b\n3,4\n", &third).unwrap().0, [(None, r#"{"a":3,"b":4}"#.to_owned())]);
     assert_eq!(values(",a\n0,x\n1,y\n")[1], r#"{"column1":1,"a":"y"}"#);
 }
+
+#[test]
+fn a_total_may_begin_with_a_word_that_has_a_digit() {
+    let (records, notices) = read("id,sales\n1,5\n2,7\nQ1 Total,12\n", &CsvOptions::default()).unwrap();
+    assert_eq!((records.len(), notices.len()), (2, 1));
+}
+
+#[test]
+fn text_after_a_closing_quotation_mark_is_reported() {
+    for (rows, line) in
+        [("1\t\"Weird Al\n2\t12\" single\n", 3), ("1\t\"Hi\" he said\n", 2), ("1\t\"a \\\"b\\\"\"\n", 2)]
+    {
+        let (_, notices) = read(&format!("id\ttitle\n{rows}"), &CsvOptions::default()).unwrap();
+        assert!(notices[0].starts_with(&format!("line {line} has text after a closing")), "{notices:?}");
+    }
+}
