@@ -30,7 +30,8 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
         table = without_views(table)
     own = {} if has_mapper else _own_columns(table, "integer_object_nulls" not in options)
     others = table.drop_columns([*own])
-    options = {"split_blocks": True, "integer_object_nulls": True, **options}
+    # A destroyed table crashes the process at its next use, and frees nothing while `table` has the same buffers.
+    options = {"split_blocks": True, "integer_object_nulls": True, **options, "self_destruct": False}
     try:
         frame = others.to_pandas(**options)
     except (ValueError, OverflowError):

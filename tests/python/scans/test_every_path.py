@@ -217,7 +217,9 @@ def typed(cluster: sl.Cluster) -> sl.Scan:
     return cluster.topic("typed").scan(value="json", key="utf8", schema=schema, batch_rows=500)
 
 
-@pytest.mark.parametrize("options", [{}, {"types_mapper": pd.ArrowDtype}], ids=["numpy", "arrow"])
+@pytest.mark.parametrize(
+    "options", [{}, {"types_mapper": pd.ArrowDtype}, {"self_destruct": True}], ids=["numpy", "arrow", "destruct"]
+)
 def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: dict[str, Any]) -> None:
     frame = typed.to_pandas(**options)
     for name in ["offset", "timestamp", *(f"c{at}" for at in range(8))]:
