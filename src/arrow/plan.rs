@@ -305,7 +305,13 @@ pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), 
     let (kind, has_uuids) = (key.data_type().clone(), is_uuid(schema.field(index)));
     let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
         Some(uuids) => Ok(with_dashes(uuids)),
-        None => recast(keys, &kind),
+        None => match flat(keys.data_type()) {
+            // Arrow is built without the database of zones, so it can show only an offset.
+            DataType::Timestamp(unit, Some(zone)) if !zone.starts_with(['+', '-']) => {
+                recast(&recast(keys, &DataType::Timestamp(unit, Some("+00:00".into())))?, &kind)
+            }
+            _ => recast(keys, &kind),
+        },
     };
     let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
     let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();

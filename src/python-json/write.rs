@@ -1,4 +1,4 @@
-//! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/objects.py` reduces other types to those that are known here.
+//! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/reduction.py` reduces other types to those that are known here.
 
 use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::intern;
@@ -108,21 +108,26 @@ impl Writer {
             return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }
         let isoformat = |time: &Bound<'_, PyAny>| time.call_method0(intern!(py, "isoformat"))?.extract::<String>();
+        // It fails for a time that is outside of Python's years in UTC, which `plain` converts.
+        let in_utc = || {
+            let utc = UTC.get_or_try_init(py, || {
+                py.import("datetime")?.getattr("timezone")?.getattr("utc").map(Bound::unbind)
+            })?;
+            match value.getattr(intern!(py, "tzinfo"))?.is_none() {
+                true => isoformat(value),
+                false => Ok(isoformat(&value.call_method1(intern!(py, "astimezone"), (utc,))?)?.replace("+00:00", "Z")),
+            }
+        };
         if let Ok(bytes) = value.cast_exact::<PyBytes>() {
             write::bytes(bytes.as_bytes(), &mut self.out);
         } else if value.is_exact_instance(DATE.import(py, "datetime", "date")?) {
             write::text(&isoformat(value)?, &mut self.out);
-        } else if value.is_exact_instance(DATETIME.import(py, "datetime", "datetime")?) {
-            let utc = UTC.get_or_try_init(py, || {
-                py.import("datetime")?.getattr("timezone")?.getattr("utc").map(Bound::unbind)
-            })?;
-            let text = match value.getattr(intern!(py, "tzinfo"))?.is_none() {
-                true => isoformat(value)?,
-                false => isoformat(&value.call_method1(intern!(py, "astimezone"), (utc,))?)?.replace("+00:00", "Z"),
-            };
+        } else if value.is_exact_instance(DATETIME.import(py, "datetime", "datetime")?)
+            && let Ok(text) = in_utc()
+        {
             time::restyled(&text, style, &mut self.out);
         } else {
-            let plain = names::objects::plain.call(py, (value, style == Style::Python))?;
+            let plain = names::reduction::plain.call(py, (value, style == Style::Python))?;
             let (form, plain): (Bound<'_, PyString>, Bound<'_, PyAny>) = plain.extract()?;
             match form.to_str()? {
                 "json" => self.out.extend_from_slice(plain.cast::<PyString>()?.to_str()?.as_bytes()),

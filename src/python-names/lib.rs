@@ -63,7 +63,7 @@ names! {
     html = "strandline._html": cluster, console, message, topic;
     loops = "strandline._workers.loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;
-    objects = "strandline._sending.objects": plain;
+    reduction = "strandline._sending.reduction": plain;
     pipeline = "strandline.pipeline": Pipeline;
     process = "strandline._workers.process": process, process_later;
     progress = "strandline._progress": of_moves;

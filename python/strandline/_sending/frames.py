@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from strandline._optional import needs
 from strandline._scans import reading
 from strandline._sending.duck import wrong_exports
+from strandline._sending.keys import check_key, check_key_cells, warn_of_whole_floats, warn_of_widened_keys
 from strandline._sending.names import check_names, warn_of_range_index, with_text_names
 from strandline._sending.objects import (
     NUMBERS,
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 
 # The key in the metadata of a column that says what its cells were; `src/codecs/given.rs` reads it.
 _CELLS = "strandline.cells"
+OF_OBJECTS = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
 
 
@@ -79,7 +81,7 @@ class _Columns:
         """Convert a column of Python's objects."""
         column = self._converted(cells, name, of_pandas)
         if name in self.keys:
-            _warn_of_widened_keys(cells, column, name)
+            warn_of_widened_keys(cells, column, name)
         return column
 
     def _converted(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
@@ -100,7 +102,8 @@ class _Columns:
             cells = [it.tolist() if type(it).__name__ == "MaskedArray" else it for it in cells]
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
-                    return single(cells, True)
+                    column = single(cells, True)
+                    return _with_all_digits(column) if self.is_for_query and not self.is_json else column
         elif self.value_format != "json":
             try:
                 # Only the objects of polars have a note already.
@@ -193,7 +196,7 @@ def exported(
     if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
         table = _of_rows(data, columns, values)
         for name in keys:
-            _check_key_cells([row.get(name) for row in data], name)
+            check_key_cells([row.get(name) for row in data], name)
     else:
         table = _of_frame(data, columns)
     if not values:
@@ -228,6 +231,18 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
         made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
     # A table without columns keeps its number of rows.
     return columns.table([*made.values()], [*made]) if made else pa.table({"row": pa.nulls(len(rows))}).select([])
+
+
+def _with_all_digits(column: pyarrow.Array) -> pyarrow.Array:
+    """Give decimals the largest precision, so that their schema takes larger numbers than the first ones."""
+    import pyarrow as pa
+
+    from strandline._scans.arrays import replaced
+
+    table = replaced(
+        pa.table({"": column}), pa.types.is_decimal128, lambda it: it.cast(pa.decimal128(38, it.type.scale))
+    )
+    return table[0].combine_chunks()
 
 
 def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:
@@ -267,90 +282,26 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
         raise ValueError(f"headers: column {name!r} must have dicts or pairs of text and bytes: {error}") from error
 
 
-def _warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
-    """Warn of a key that the type of its column changes. It keeps those bytes, so that it keeps its partition."""
-    import pyarrow as pa
-
-    if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
-        return
-    own, together = (_json_texts(them, "value", False) for them in (cells, column.to_pylist()))
-    for cell, given, sent in zip(cells, own, together, strict=True):
-        if given != sent and has_inner_nanos(cell):
-            found = f"key: {given} in field {name!r} is sent without its nanoseconds"
-            warnings.warn(f"{found}: round the time, or convert it to text", stacklevel=5)
-            return
-        if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
-            found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
-            advice = "so its partition depends on them: give all keys the same digits and fields"
-            warnings.warn(f"{found}, {advice}", stacklevel=5)
-            return
-
-
-def _check_key_cells(cells: list[object], name: str) -> None:
-    """Refuse whole floats beside NaN, which `to_dict` of pandas makes of integers with a null."""
-    floats = [cell for cell in cells if isinstance(cell, float)]
-    present = [number for number in floats if not math.isnan(number)]
-    if not present or any(number % 1 for number in present):
-        return
-    advice = "so pandas probably made floats of integers: convert them with int()"
-    if len(present) < len(floats):
-        raise ValueError(f"key: field {name!r} has whole floats and NaN, {advice}, and write None for NaN")
-    warnings.warn(f"key: field {name!r} has whole floats, {advice}", stacklevel=4)
-
-
-def _check_key(series: pandas.Series, name: str) -> None:
-    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes.
-
-    After `dropna` or `fillna` they cannot be told from real floats, so that is a warning.
-    """
-    import numpy as np
-
-    if series.dtype.name == "category" and series.dtype.categories.dtype.kind == "f":
-        series = series.astype(series.dtype.categories.dtype)
-    if series.dtype == object:
-        _check_key_cells(series.dropna().tolist(), name)
-    if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
-        return
-    present = series.dropna()
-    if not len(present) or not (present % 1 == 0).all():
-        return
-    found = f"key: column {name!r} is {series.dtype} with whole numbers"
-    advice = (
-        f"so pandas probably made floats of integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or "
-        "'Float64' for float keys"
-    )
-    if len(present) < len(series):
-        raise ValueError(f"{found} and a null, {advice}")
-    warnings.warn(f"{found}, {advice}", stacklevel=4)
-
-
-def _warn_of_whole_floats(present: list[float], name: str) -> None:
-    """Warn of a float key with nulls, which may have come from pandas. It is sent, because it may be meant as float."""
-    if present and all(number % 1 == 0 for number in present):
-        sentence = f"key: column {name!r} has whole floats and a null, so pandas may have made floats of integers"
-        warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)
-
-
 def _of_frame(data: object, columns: _Columns) -> object:
     pandas, polars, keys = sys.modules.get("pandas"), sys.modules.get("polars"), columns.keys
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for at, name in enumerate(data.columns):
             if str(name) in keys:
-                _check_key(data.iloc[:, at], str(name))
+                check_key(data.iloc[:, at], str(name))
         for at, name in enumerate(data.index.names):
             if str(name) in keys:
-                _check_key(data.index.get_level_values(at).to_series(), str(name))
+                check_key(data.index.get_level_values(at).to_series(), str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _of_pandas(data, columns)
     elif (pyarrow := sys.modules.get("pyarrow")) is not None and isinstance(data, pyarrow.Table):
         for name, column in zip(data.column_names, data.columns, strict=True):
             if name in keys and column.null_count and pyarrow.types.is_floating(column.type):
-                _warn_of_whole_floats(column.drop_null()[:1000].to_pylist(), name)
+                warn_of_whole_floats(column.drop_null()[:1000].to_pylist(), name)
     elif polars is not None and isinstance(data, polars.DataFrame):
         for name in {*keys} & {*data.columns}:
             if data[name].null_count() and data[name].dtype.is_float():
-                _warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
+                warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")

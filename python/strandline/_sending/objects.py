@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime as dt
-import enum
 import graphlib
-import json
 import math
 import numbers
 import operator
@@ -22,13 +20,13 @@ from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from strandline._sending.reduction import MISSING, is_list, plain
 from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
     import pyarrow
 
 _NONE = type(None)
-_MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
 _SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
 _GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearray, bytes), (Mapping, dict))
 # The groups of cells whose join is a float.
@@ -47,89 +45,6 @@ class _Json(str):
     """A value that is JSON already."""
 
 
-def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
-    """Reduce an object for the writer of JSON, which knows only the exact types of Python.
-
-    Returns
-    -------
-    tuple
-        A simpler "value", text that is "json", a "time" in ISO 8601, a duration in "nanoseconds", or bytes of "floats".
-
-    Raises
-    ------
-    TypeError
-        If JSON has no form for it.
-    """
-    kind = type(value)
-    match value:
-        case _ if kind.__name__ in _MISSING:
-            return "value", None
-        case enum.Enum():
-            return "value", value.value
-        case int() | float():
-            return "value", int(value) if isinstance(value, int) else float(value)
-        case Decimal() if not value.is_finite():
-            return "value", float("nan" if value.is_nan() else value)
-        case Decimal():
-            # Arrow's decimals have no exponent, and at most 76 digits.
-            return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
-        case str():
-            # The writer takes any other string than one with half of a surrogate pair.
-            return ("json", json.dumps(value)) if kind is str else ("value", str.__str__(value))
-        case bytes() | bytearray() | memoryview():
-            return "value", bytes(value)
-        case dt.datetime():
-            utc = value if value.tzinfo is None else value.astimezone(dt.timezone.utc)
-            return "time", utc.isoformat().replace("+00:00", "Z")
-        case dt.date() | dt.time():
-            return "time", value.isoformat()
-        case dt.timedelta():
-            micros = (value.days * 86_400 + value.seconds) * 10**6 + value.microseconds
-            return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
-        case Mapping():
-            return "value", dict(value)
-        case _ if _is_list(value):
-            return "value", list(value)
-        case _ if hasattr(kind, "model_dump_json"):
-            return "json", str(value.model_dump_json())
-        case _ if dataclasses.is_dataclass(kind):
-            return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
-        case _ if kind.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
-            return _of_numpy(value, is_key)
-        case _ if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
-            return "value", value.as_py()
-        case _ if isinstance(value, UUID) or kind.__name__ == "Period":
-            return "value", str(value)
-        case _ if kind.__name__ == "Interval":
-            return "value", {"left": value.left, "right": value.right, "closed": value.closed}
-    raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
-
-
-def _is_list(value: object) -> bool:
-    """Return whether a value is written as a list of its items. Aggregates such as `unique` give arrays of pandas."""
-    pandas = sys.modules.get("pandas")
-    of_pandas = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
-    return isinstance(value, (list, tuple, set, frozenset, *of_pandas))
-
-
-def _of_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
-    kind, is_short = value.dtype.kind, value.dtype.kind == "f" and value.itemsize < 8 and not is_key
-    if value.shape:
-        if is_short and value.ndim == 1 and not hasattr(value, "mask"):
-            return "floats", value.astype("<f4").tobytes()
-        # As a list, nanoseconds would be integers.
-        return "value", list(value) if is_short or kind in "mM" else value.tolist()
-    if kind == "f":
-        # Its own digits: as a double, 1.1 of 32 bits has more.
-        return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
-    if kind in "mM" and (is_key or value.dtype != "M8[D]"):
-        micros, nanos = value.astype(f"{kind}8[us]"), value.astype(f"{kind}8[ns]")
-        if micros.item() is None or micros == value:
-            return "value", micros.item()
-        return ("time", str(nanos)) if kind == "M" else ("nanoseconds", nanos.item())
-    return "value", value.tolist()
-
-
 def _has_nanos(cell: object) -> bool:
     return getattr(cell, "nanosecond", 0) > 0 or getattr(cell, "nanoseconds", 0) > 0
 
@@ -146,7 +61,7 @@ def _group(cell: Any) -> object:
     if kind in _SINGLE or kind in (dict, list, Absent, _Json):
         return kind
     name = kind.__name__
-    if name in _MISSING:
+    if name in MISSING:
         return _NONE
     if isinstance(cell, dt.datetime | dt.timedelta):
         return isinstance(cell, dt.datetime), getattr(cell, "tzinfo", None) is None, _has_nanos(cell)
@@ -161,7 +76,7 @@ def _group(cell: Any) -> object:
         )
     if isinstance(cell, dt.time):
         return dt.time if cell.tzinfo is None else object
-    if _is_list(cell) or (name in ("ndarray", "MaskedArray") and cell.shape):
+    if is_list(cell) or (name in ("ndarray", "MaskedArray") and cell.shape):
         return list
     return next((group for base, group in _GROUPS if isinstance(cell, base)), object)
 

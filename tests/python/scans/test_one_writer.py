@@ -169,3 +169,30 @@ def test_headers_are_the_same_in_each_form(topic: sl.Topic, producer: sl.Produce
         producer.send_table(topic.name, holder, headers="h")
     producer.send_table(topic.name, topic.to_pandas(), value="value", headers="headers")
     assert topic.to_pyarrow()["headers"].to_pylist() == [[header], [header], [header], []] * 4
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        dt.datetime.max.replace(tzinfo=dt.timezone(dt.timedelta(hours=-5))),
+        dt.datetime.min.replace(tzinfo=ZONE),
+        pd.DateOffset(months=14, days=-2),
+        pd.DateOffset(hours=-1, seconds=-61),
+        pa.MonthDayNano([0, 0, 0]),
+        pa.MonthDayNano([0, 1, 5]),
+        {"a": 1}.values(),
+    ],
+    ids=str,
+)
+def test_an_object_is_written_as_its_column_of_arrow(topic: sl.Topic, producer: sl.Producer, cell: object) -> None:
+    for holder in (pa.table({"x": [cell]}), [{"x": cell}]):
+        producer.send_table(topic.name, holder)
+    of_arrow, own = values(topic)
+    assert own == of_arrow
+
+
+@pytest.mark.parametrize(("zone", "key"), [("Asia/Tokyo", b"00:00:00Z"), ("+02:00", b"02:00:00+02:00")])
+def test_a_time_with_a_zone_is_a_key_of_text(topic: sl.Topic, producer: sl.Producer, zone: str, key: bytes) -> None:
+    table = pa.table({"at": pa.array([0], pa.timestamp("s", zone)), "n": [1]})
+    producer.send_table(topic.name, table, key="at", key_format="text")
+    assert values(topic, "key") == [b"1970-01-01T" + key]

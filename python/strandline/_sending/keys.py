@@ -1,0 +1,78 @@
+"""Finds the keys of a frame that would get other bytes than their sender means, and so another partition."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from typing import TYPE_CHECKING, Any
+
+from strandline._sending.objects import has_inner_nanos, single
+from strandline._strandline import _json_texts
+
+if TYPE_CHECKING:
+    import pandas
+    import pyarrow
+
+
+def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
+    """Warn of a key that the type of its column changes. It keeps those bytes, so that it keeps its partition."""
+    import pyarrow as pa
+
+    if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
+        return
+    own, together = (_json_texts(them, "value", False) for them in (cells, column.to_pylist()))
+    for cell, given, sent in zip(cells, own, together, strict=True):
+        if given != sent and has_inner_nanos(cell):
+            found = f"key: {given} in field {name!r} is sent without its nanoseconds"
+            warnings.warn(f"{found}: round the time, or convert it to text", stacklevel=5)
+            return
+        if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
+            found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
+            advice = "so its partition depends on them: give all keys the same digits and fields"
+            warnings.warn(f"{found}, {advice}", stacklevel=5)
+            return
+
+
+def check_key_cells(cells: list[object], name: str) -> None:
+    """Refuse whole floats beside NaN, which `to_dict` of pandas makes of integers with a null."""
+    floats = [cell for cell in cells if isinstance(cell, float)]
+    present = [number for number in floats if not math.isnan(number)]
+    if not present or any(number % 1 for number in present):
+        return
+    advice = "so pandas probably made floats of integers: convert them with int()"
+    if len(present) < len(floats):
+        raise ValueError(f"key: field {name!r} has whole floats and NaN, {advice}, and write None for NaN")
+    warnings.warn(f"key: field {name!r} has whole floats, {advice}", stacklevel=4)
+
+
+def check_key(series: pandas.Series, name: str) -> None:
+    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes.
+
+    After `dropna` or `fillna` they cannot be told from real floats, so that is a warning.
+    """
+    import numpy as np
+
+    if series.dtype.name == "category" and series.dtype.categories.dtype.kind == "f":
+        series = series.astype(series.dtype.categories.dtype)
+    if series.dtype == object:
+        check_key_cells(series.dropna().tolist(), name)
+    if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
+        return
+    present = series.dropna()
+    if not len(present) or not (present % 1 == 0).all():
+        return
+    found = f"key: column {name!r} is {series.dtype} with whole numbers"
+    advice = (
+        f"so pandas probably made floats of integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or "
+        "'Float64' for float keys"
+    )
+    if len(present) < len(series):
+        raise ValueError(f"{found} and a null, {advice}")
+    warnings.warn(f"{found}, {advice}", stacklevel=4)
+
+
+def warn_of_whole_floats(present: list[float], name: str) -> None:
+    """Warn of a float key with nulls, which may have come from pandas. It is sent, because it may be meant as float."""
+    if present and all(number % 1 == 0 for number in present):
+        sentence = f"key: column {name!r} has whole floats and a null, so pandas may have made floats of integers"
+        warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)

@@ -1,0 +1,124 @@
+"""Reduces the objects of Python, numpy and pandas to the few types that the writer of JSON knows."""
+
+import dataclasses
+import datetime as dt
+import enum
+import json
+import sys
+from collections.abc import Mapping, ValuesView
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
+_INTERVALS = ("DateOffset", "relativedelta", "MonthDayNano")
+
+
+def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
+    """Reduce an object for the writer of JSON, which knows only the exact types of Python.
+
+    Returns
+    -------
+    tuple
+        A simpler "value", text that is "json", a "time" in ISO 8601, a duration in "nanoseconds", or bytes of "floats".
+
+    Raises
+    ------
+    TypeError
+        If JSON has no form for it.
+    """
+    kind = type(value)
+    match value:
+        case _ if kind.__name__ in MISSING:
+            return "value", None
+        # Whole columns have these types, so they come before the slower tests.
+        case _ if kind.__name__ in ("ndarray", "int64") and kind.__module__ == "numpy" and value.dtype.kind != "c":
+            return _of_numpy(value, is_key)
+        case UUID():
+            return "value", str(value)
+        case dt.datetime():
+            return "time", value.isoformat() if value.tzinfo is None else _in_utc(value)
+        case enum.Enum():
+            return "value", value.value
+        case int() | float():
+            return "value", int(value) if isinstance(value, int) else float(value)
+        case Decimal() if not value.is_finite():
+            return "value", float("nan" if value.is_nan() else value)
+        case Decimal():
+            # Arrow's decimals have no exponent, and at most 76 digits.
+            return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
+        case str():
+            # The writer takes any other string than one with half of a surrogate pair.
+            return ("json", json.dumps(value)) if kind is str else ("value", str.__str__(value))
+        case bytes() | bytearray() | memoryview():
+            return "value", bytes(value)
+        case dt.date() | dt.time():
+            return "time", value.isoformat()
+        case dt.timedelta():
+            micros = (value.days * 86_400 + value.seconds) * 10**6 + value.microseconds
+            return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
+        case Mapping():
+            return "value", dict(value)
+        case _ if kind.__name__ in _INTERVALS and not (is_key and isinstance(value, tuple)):
+            return "value", _interval(value)
+        case _ if is_list(value):
+            return "value", list(value)
+        case _ if hasattr(kind, "model_dump_json"):
+            return "json", str(value.model_dump_json())
+        case _ if dataclasses.is_dataclass(kind):
+            return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+        case _ if kind.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
+            return _of_numpy(value, is_key)
+        case _ if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
+            return "value", value.as_py()
+        case _ if kind.__name__ == "Period":
+            return "value", str(value)
+        case _ if kind.__name__ == "Interval":
+            return "value", {"left": value.left, "right": value.right, "closed": value.closed}
+    raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
+
+
+def is_list(value: object) -> bool:
+    """Return whether a value is written as a list of its items. Aggregates such as `unique` give arrays of pandas."""
+    pandas = sys.modules.get("pandas")
+    of_pandas = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
+    return isinstance(value, (list, tuple, set, frozenset, ValuesView, *of_pandas))
+
+
+def _of_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
+    kind, is_short = value.dtype.kind, value.dtype.kind == "f" and value.itemsize < 8 and not is_key
+    if value.shape:
+        if is_short and value.ndim == 1 and not hasattr(value, "mask"):
+            return "floats", value.astype("<f4").tobytes()
+        # As a list, nanoseconds would be integers.
+        return "value", list(value) if is_short or kind in "mM" else value.tolist()
+    if kind == "f":
+        # Its own digits: as a double, 1.1 of 32 bits has more.
+        return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
+    if kind in "mM" and (is_key or value.dtype != "M8[D]"):
+        micros, nanos = value.astype(f"{kind}8[us]"), value.astype(f"{kind}8[ns]")
+        if micros.item() is None or micros == value:
+            return "value", micros.item()
+        return ("time", str(nanos)) if kind == "M" else ("nanoseconds", nanos.item())
+    return "value", value.tolist()
+
+
+def _in_utc(moment: dt.datetime) -> str:
+    """Return a time with a zone in ISO 8601, also if Python lacks its year in UTC."""
+    try:
+        return moment.astimezone(dt.timezone.utc).isoformat().replace("+00:00", "Z")
+    except OverflowError:
+        utc = moment.replace(year=2001, tzinfo=None) - (moment.utcoffset() or dt.timedelta())
+        return f"{'0000' if moment.year == 1 else '+10000'}{utc.isoformat()[4:]}Z"
+
+
+def _interval(value: object) -> str:
+    """Return an interval of the calendar with the text that a column of intervals has."""
+    import pyarrow as pa
+
+    months, days, nanos = pa.scalar(value).as_py()
+    sign, (minutes, rest) = "-" * (nanos < 0), divmod(abs(nanos), 60 * 10**9)
+    parts = [f"{count} {unit}" for count, unit in ((months, "mons"), (days, "days")) if count]
+    parts += [f"{sign}{count} {unit}" for count, unit in ((minutes // 60, "hours"), (minutes % 60, "mins")) if count]
+    parts += [f"{sign}{rest // 10**9}.{rest % 10**9:09} secs"] if rest else []
+    return " ".join(parts) or "0 secs"
