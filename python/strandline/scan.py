@@ -572,7 +572,8 @@ def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
     warnings.warn(
         f"records of {topic} have fields without a column, because the columns were inferred from other records: "
         f"{reported}"
-        f"{more}; give a schema that has them, or read all at once (to_pyarrow, to_polars, to_pandas)",
+        f"{more}; give a schema that has them, or read all at once (to_pyarrow, to_polars, to_pandas). "
+        "With a registry, a new stream has the fields of the latest version",
         stacklevel=3,
     )
 

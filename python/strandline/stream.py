@@ -75,7 +75,7 @@ class Stream:
 
     @property
     def schema(self) -> pyarrow.Schema:
-        """The schema of its last batch. The first JSON values of an empty topic change it, and so may a later schema."""
+        """The schema of its last batch. The first JSON values of an empty topic change it, as may a later schema."""
         schema: pyarrow.Schema = self._pyarrow.schema(self)
         return schema
 

@@ -8,8 +8,8 @@ use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, Schema};
 use strandline_codecs::catalog::{Form, ValueSchemas};
 use strandline_codecs::infer::{Look, PIECE, Sample, header};
-use strandline_codecs::json_schema::is_observed;
 use strandline_codecs::json_schema::marks::with_untyped;
+use strandline_codecs::json_schema::settles;
 use strandline_columns::{Inference, settled};
 use strandline_common::ids::Offset;
 
@@ -174,7 +174,7 @@ impl Scan {
     pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
         let schema = self.infer_schemas(schemas, rows)?;
         Ok(schema.fields().first().map_or(DataType::Null, |key| {
-            if is_observed(key) { settled(key.data_type()) } else { key.data_type().clone() }
+            if settles(key) { settled(key.data_type()) } else { key.data_type().clone() }
         }))
     }
 

@@ -19,7 +19,7 @@ use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 
 use super::ScanError;
 use strandline_codecs::catalog::ValueSchemas;
-use strandline_codecs::json_schema::{is_observed, marks};
+use strandline_codecs::json_schema::{marks, settles};
 use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, Inferred};
@@ -388,7 +388,7 @@ impl Shape {
 
     /// Returns whether the parts of a field that have had no value are shown as text.
     pub(super) fn settles(&self, field: &Field) -> bool {
-        if self.schemas.is_some() { is_observed(field) } else { self.inferred != Inferred::No }
+        if self.schemas.is_some() { settles(field) } else { self.inferred != Inferred::No }
     }
 
     fn shown_type(&self, field: &Field, raw: bool) -> DataType {

@@ -244,7 +244,9 @@ impl Sample<'_> {
             .into());
         }
         let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
-        let used = all.clone().count();
+        // The latest version has a smaller id than older ones if another subject has registered it first.
+        let is_latest_used = latest.as_ref().is_some_and(|it| self.found.contains_key(&SchemaKey::Id(it.id)));
+        let used = all.clone().count() + usize::from(is_latest_used);
         let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
         let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
         let of_json = of_json.filter(|_| form == Form::Value);

@@ -402,7 +402,7 @@ impl Follow {
             self.infer()?;
         }
         let mut decoded = self.decode()?;
-        if decoded.misfits && self.widen() {
+        if self.widen(&decoded) {
             decoded = self.decode()?;
         }
         let Finished { batch: made, failed, notices, .. } = decoded;

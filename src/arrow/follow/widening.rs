@@ -1,7 +1,8 @@
 //! Widens the columns of a followed topic for records with later schemas, such as an `int` that has become a `long`.
 //!
 //! A column gets the join of its type and that of the new values. If the two conflict it keeps its type, so that an odd
-//! record is reported and makes no text of all numbers after it.
+//! record is reported and makes no text of all numbers after it. Only a property that dicts have made follows its
+//! schema in all changes, because its first types were never declared.
 
 use std::sync::Arc;
 
@@ -10,31 +11,37 @@ use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::KEY;
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::infer::{Look, Sample};
+use strandline_codecs::json_schema::{is_inferred, settles};
 use strandline_columns::join::joined;
 use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
 
 use super::Follow;
+use crate::rows::Finished;
 
 impl Follow {
-    /// Widens the columns for the collected rows, whose schemas are loaded. Returns whether a type has changed.
-    pub(super) fn widen(&mut self) -> bool {
+    /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
+    pub(super) fn widen(&mut self, decoded: &Finished) -> bool {
+        let mut inferred = self.shape.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
+        let lacks_part = |it: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(it.name()));
+        if !decoded.misfits && !inferred.any(lacks_part) {
+            return false;
+        }
         let mut shape = self.shape.clone();
         if let (Some(schemas), Some(json)) = (&shape.schemas, &mut shape.json) {
-            let found = self.collected_type(schemas);
+            let found = self.collected_fields(schemas);
             let wider =
-                |it: &FieldRef| retyped(it, grown(it.data_type(), field_of(&found, it.name()), self.shape.settles(it)));
+                |known: &FieldRef| found.find(known.name()).map_or(known.clone(), |(_, it)| grown_field(known, it));
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
         if let Some((schemas, kind)) = &mut shape.key_schemas {
-            *kind = grown(kind, field_of(&self.collected_type(schemas), KEY), false);
+            *kind = grown(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
         }
         self.schema = shape.schema();
         std::mem::replace(&mut self.shape, shape) != self.shape
     }
 
-    /// Returns the struct that a scan of the collected rows would infer. It is null if they give no columns; decoding
-    /// them then reports why.
-    fn collected_type(&self, schemas: &Arc<ValueSchemas>) -> DataType {
+    /// Returns the fields that a scan of the collected rows would infer. If that fails, decoding them reports why.
+    fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
         let each = |look: Look<'_>| {
             let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
             records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| look(data, header))
@@ -42,11 +49,20 @@ impl Follow {
         let mut sample = Sample::new(schemas);
         let found =
             each(&mut |data, header| sample.add(data, header)).and_then(|()| sample.finish((&self.topic, 0), each));
-        found.map_or(DataType::Null, |schema| DataType::Struct(schema.fields))
+        found.map(|schema| schema.fields).unwrap_or_default()
     }
 }
 
-/// Returns the type of a column as the module says. With `is_settled`, its parts without values are already shown as text.
+/// Returns the field of a column as the module says.
+fn grown_field(known: &FieldRef, found: &FieldRef) -> FieldRef {
+    match joined(known.data_type(), found.data_type()) {
+        // The marks of the later version say where its text has JSON.
+        both if is_inferred(known) && both != *known.data_type() => retyped(found, both),
+        _ => retyped(known, grown(known.data_type(), found.data_type(), settles(known))),
+    }
+}
+
+/// Returns a type without new fields or conflicts. With `is_settled`, its parts without values are already shown as text.
 fn grown(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
     let content = || grown(content_of(known), content_of(found), is_settled);
     match (known, pair_of(known)) {

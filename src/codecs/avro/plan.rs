@@ -9,8 +9,8 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use crate::avro::types::{BRANCH, branch_names, branches};
 use crate::cells::{Cells, Store};
+use crate::debezium::OWN;
 use crate::decoded::{Decoded, MISFIT, VALUE};
-use crate::json_schema::marks::Mark;
 use crate::logical::Logical;
 use strandline_columns::types::{by_name, per_second, range_of};
 
@@ -92,9 +92,9 @@ impl<'a> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
     }
 
-    /// Returns the column of a record's field: a column with another note than a mark in its metadata holds something else.
+    /// Returns the column of a record's field. A branch of a union, or an added column of Debezium, may have the same name.
     pub(crate) fn field(&self, name: &str) -> Option<usize> {
-        let is_plain = |column: &Field| column.metadata().is_empty() || Mark::of(column).is_some();
+        let is_plain = |column: &Field| ![BRANCH, OWN].iter().any(|key| column.metadata().contains_key(key));
         self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))
     }
 

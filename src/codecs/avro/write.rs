@@ -103,7 +103,10 @@ impl Write {
                 let (_, write) = writes.iter().find(|(own, _)| *own == id).ok_or(OTHER_KIND)?;
                 write.as_ref().map_err(Clone::clone)?.cell(Cell::Of(child), row, out)
             }
-            (Write::Text(own, write), Cell::Of(column)) => write.cell(Cell::Of(&as_text((column, row), own)?), 0, out),
+            (Write::Text(own, write), Cell::Of(column)) => match &**write {
+                Write::Union(null @ Some(_), _) if is_nan(column, row) => put_null(null),
+                write => write.cell(Cell::Of(&as_text((column, row), own)?), 0, out),
+            },
             (Write::OrElse(bytes, _), _) if has_null => {
                 out.extend_from_slice(bytes);
                 Ok(())

@@ -33,7 +33,7 @@ pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
 pub(crate) const NO_CHANGE: &str = "it is no change of Debezium: it has no fields before, after and op";
 /// The key in a column's metadata that makes it an additional one; its value says which.
-const OWN: &str = "debezium";
+pub(crate) const OWN: &str = "debezium";
 
 /// Returns the columns of the row in the fields of a change; `None` if they have no row with fields.
 pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {

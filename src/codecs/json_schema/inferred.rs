@@ -21,7 +21,7 @@ use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 
 /// The keyword that marks such a property. Its value is the number of versions that have widened it.
-const INFERRED: &str = "strandline.inferred";
+pub(super) const INFERRED: &str = "strandline.inferred";
 /// After this many a property allows all values. Otherwise names that are data, such as ids, would make versions without end.
 const MAX_VERSIONS: u64 = 256;
 

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use strandline_registry::json::JsonSchema;
 
 use crate::decoded::VALUE;
-use crate::json_schema::inferred::has_inferred;
+use crate::json_schema::inferred::{self, has_inferred};
 use crate::json_schema::{described, is_any, is_single, is_untyped};
 use strandline_columns::data;
 use strandline_columns::types::{by_name, flat, item_of, pair_of};
@@ -175,7 +175,12 @@ impl Marks {
             Some(mark) => with_key(&with_key(column, KEY, mark.name()), PLACES, &places[column.name()].to_string()),
             None => column.clone(),
         };
-        columns.iter().map(put).collect()
+        let properties = newest.map_or(&Value::Null, |it| &it.root().value["properties"]);
+        let put_origin = |column: FieldRef| match properties[column.name()][inferred::INFERRED].is_u64() {
+            true => with_key(&column, inferred::INFERRED, ""),
+            false => column,
+        };
+        columns.iter().map(put).map(put_origin).collect()
     }
 }
 

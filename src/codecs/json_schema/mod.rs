@@ -36,7 +36,7 @@ const MAP: &str = "map";
 pub(crate) const STRING: DataType = DataType::LargeUtf8;
 /// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
 const UNTYPED: &str = "strandline.untyped";
-/// The key in the metadata of a field that [`is_observed`].
+/// The key in the metadata of a field that values in JSON have.
 const OBSERVED: &str = "strandline.observed";
 
 /// Returns whether a field is the mark [`UNTYPED`].
@@ -217,9 +217,14 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()
 }
 
-/// Returns whether values in JSON have a field. A scan shows its parts without values as text, as in plain JSON.
-pub fn is_observed(field: &Field) -> bool {
-    field.metadata().contains_key(OBSERVED)
+/// Returns whether a scan shows the parts of a field that have no values as text, as it does in plain JSON.
+pub fn settles(field: &Field) -> bool {
+    field.metadata().contains_key(OBSERVED) && !is_inferred(field)
+}
+
+/// Returns whether a field is a property that each later version may widen, because Python's objects have made it.
+pub fn is_inferred(field: &Field) -> bool {
+    field.metadata().contains_key(inferred::INFERRED)
 }
 
 /// Returns the column for a schema that may have others in it.

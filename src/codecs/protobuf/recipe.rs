@@ -171,7 +171,8 @@ fn compile_message(
         let number = field.number.unsigned_abs();
         let null = if is_plain { place.nan().filter(|_| has_nan_as_null(column)) } else { Some(Vec::new()) };
         let null = (null, absent_id(&kind).filter(|_| !is_required(field)));
-        let nan_is_null = !is_plain && all.is_floating() && place.nan().is_none();
+        let nan_is_null =
+            !is_plain && (kind.is_floating() || matches!(kind, DataType::Union(..))) && place.nan().is_none();
         puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, nan_is_null, write });
     }
     Ok(puts)

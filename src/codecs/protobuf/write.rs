@@ -25,7 +25,7 @@ pub(super) struct Put {
     /// The bytes for a null, and the type id of the cells that are left out. Without bytes the field cannot be null, because
     /// its reader would find a default instead.
     pub(super) null: (Option<Vec<u8>>, Option<i8>),
-    /// Whether the column has floats, and the field has none.
+    /// Whether the column may have floats, and the field has none.
     pub(super) nan_is_null: bool,
     pub(super) write: Write,
 }

@@ -75,11 +75,49 @@ def test_a_stream_follows_a_promotion_in_keys_and_values(topic: Subject, first: 
 
 
 def test_a_stream_makes_no_text_of_its_numbers(topic: Subject) -> None:
-    send(topic, "json-schema", [{"x": {"a": 1}}])
+    number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
+    topic.send(number, b'{"x": 1}')
     with follow(topic) as stream:
-        send(topic, "json-schema", [{"x": {"a": "n/a"}}])
+        topic.send(number, b'{"x": "n/a"}')
         with pytest.raises(sl.errors.InvalidRecordError, match="n/a"):
             next(stream)
+
+
+@pytest.mark.filterwarnings("error::UserWarning", "ignore:the text 5 .* was written as a string")
+def test_a_stream_reads_later_dicts_as_a_scan_does(topic: Subject) -> None:
+    send(topic, "json-schema", [{"x": {"size": None}}])
+    with follow(topic, columns=["x"]) as stream:
+        for cell in ({"size": 42}, {"size": 43, "tags": ["red"]}, {"size": "XL"}, {"size": "5"}, [1]):
+            send(topic, "json-schema", [{"x": cell}])
+            assert next(stream).to_pylist() == topic.rows()[-1:]
+
+
+def test_a_field_has_the_values_of_each_language(topic: Subject) -> None:
+    topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
+    for at, form in enumerate(["avro", "json-schema", "protobuf"]):
+        send(topic, form, [{"x": at}])
+    assert topic.rows() == [{"x": at} for at in range(3)]
+
+
+def test_decimals_with_more_digits_than_their_mark_can_be_multiplied(topic: Subject) -> None:
+    send(topic, "json-schema", [{"x": Decimal("199.9")}], [{"x": Decimal("0.25")}])
+    assert topic.scan().to_duckdb().sum("x * x").fetchall() == [(Decimal("39960.0725"),)]
+
+
+@both_formats
+def test_nan_among_values_that_become_text_is_null(topic: Subject, form: str) -> None:
+    send(topic, form, [{"x": cell} for cell in ("a", 0.5, math.nan)])
+    assert topic.rows() == [{"x": cell} for cell in ("a", "0.5", None)]
+
+
+def test_a_string_has_one_spelling_if_the_later_version_has_the_smaller_id(topic: Subject) -> None:
+    first, later = (
+        {"title": topic.topic, "properties": {"x": {"type": it}}} for it in ("string", ["integer", "string"])
+    )
+    topic.register(later, "JSON", subject=f"staging-{topic.topic}")
+    for schema in (first, later):
+        topic.send(topic.register(schema, "JSON"), b'{"x": "10115"}')
+    assert topic.rows() == [{"x": '"10115"'}] * 2
 
 
 def test_a_stream_warns_of_numbers_in_a_property_that_had_no_value(topic: Subject) -> None:
