@@ -43,6 +43,15 @@ def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
             yield from paths(kind, f"{prefix}{field.name}.")
 
 
+def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
+    """Yield the branches of each union of Avro whose struct also has the fields of an earlier version's record."""
+    fields = [kind.field(at) for at in range(kind.num_fields)]
+    branches = [prefix + it.name for it in fields if _is_branch(it)]
+    yield from branches if len(branches) < len(fields) else ()
+    for field in fields:
+        yield from moved_branches(field.type, f"{prefix}{field.name}." if pa.types.is_struct(kind) else prefix)
+
+
 def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
     """Return the type for the values of both types. The parts that have a type in `fixed` stay as they are known.
 
@@ -109,13 +118,18 @@ def as_text(kind: pa.DataType, is_chosen: Callable[[pa.DataType], bool] = pa.typ
     return pa.string() if is_chosen(kind) else kind
 
 
-def with_nulls(shown: pa.DataType, inferred: pa.DataType) -> pa.DataType:
-    """Return the type of a scan's column with null for the parts that it shows as text because they have no value."""
-    if pa.types.is_struct(shown):
-        return pa.struct([it.with_type(with_nulls(it.type, own.type)) for it, own in zip(shown, inferred, strict=True)])
-    if pa.types.is_list(shown):
-        return pa.list_(shown.value_field.with_type(with_nulls(shown.value_type, inferred.value_type)))
-    return inferred if pa.types.is_null(inferred) else shown
+def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:
+    """Return a scan's column with the type null for its parts without values, and with the mark of a union's branch."""
+    kind = inferred.type if pa.types.is_null(inferred.type) else shown.type
+    if pa.types.is_struct(kind):
+        kind = pa.struct([*map(as_inferred, kind, inferred.type)])
+    elif pa.types.is_list(kind):
+        kind = pa.list_(as_inferred(kind.value_field, inferred.type.value_field))
+    return (inferred.with_name(shown.name) if _is_branch(inferred) else shown).with_type(kind)
+
+
+def _is_branch(field: pa.Field) -> bool:
+    return b"avro.branch" in (field.metadata or ())
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:

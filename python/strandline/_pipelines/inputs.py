@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
 from strandline._pipelines.fields import (
+    as_inferred,
     as_text,
     column_names,
     concat,
@@ -21,9 +22,9 @@ from strandline._pipelines.fields import (
     joined,
     leaf_types,
     leaves,
+    moved_branches,
     paths,
     with_floats,
-    with_nulls,
 )
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
@@ -72,9 +73,9 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
     """Return the batches of a scan that has all fields, with the type null for those without values."""
     table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
     names = [name for name, content in scan.columns if content == "field"]
-    kinds = dict(zip(names, _inferred(scan).types, strict=True)) if names else {}
-    fields = [it.with_type(with_nulls(it.type, kinds[it.name])) if it.name in kinds else it for it in table.schema]
-    return conformed(table, pa.schema(fields))
+    own = dict(zip(names, _inferred(scan), strict=True)) if names else {}
+    schema = pa.schema([as_inferred(it, own[it.name]) if it.name in own else it for it in table.schema])
+    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
 
 
 def _loaded(text: str | None) -> pa.Schema | None:
@@ -358,6 +359,9 @@ class Reader:
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
         if fields and pa.schema(fields) != self.fields:
             self.fields, self._empty = pa.schema(fields), None
+            if moved := ", ".join(moved_branches(pa.struct(fields))):
+                found = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
+                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, found, moved)
         return table
 
     def field_columns(self) -> pa.Schema:

@@ -200,7 +200,7 @@ class Query:
             results = found
         if self.spec.value_format == "json":
             return results
-        if self.spec.sql is None:
+        if self.spec.sql is None and self.spec.value_format == "protobuf":
             results = {topic: _with_nested_texts(table) for topic, table in results.items()}
         # The schema of the output must not fix them as text.
         return {topic: _without_types(table, {it for _, it in untyped}) for topic, table in results.items()}
@@ -342,7 +342,7 @@ def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
 
 
 def _with_nested_texts(table: pa.Table) -> pa.Table:
-    """Give the type text to the untyped parts of nested columns, because a schema cannot leave those out."""
+    """Give the type text to the untyped parts of nested columns, because Protobuf has no type null."""
     fields = [it if pa.types.is_null(it.type) else it.with_type(as_text(it.type)) for it in table.schema]
     return conformed(table, pa.schema(fields))
 

@@ -23,6 +23,8 @@ from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import retirement, topic_of
+from strandline._scans.arrays import has
+from strandline._sending.frames import OF_OBJECTS
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -241,7 +243,8 @@ class Store:
                     value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
-                self._send(topic, table, key=key, value=value, value_format=self.spec.value_format)
+                rows = _as_inferred(table) if self.spec.value_format == "json-schema" else table
+                self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
             for table in rejected:
@@ -280,3 +283,13 @@ class Store:
             raise PipelineError(f"{sentence}: {error}") from error
         ends = self._written.setdefault(topic, {})
         ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})
+
+
+def _as_inferred(table: pa.Table) -> pa.Table:
+    """Mark the nested columns like those of dicts, so that later results widen their properties in a JSON Schema."""
+
+    def is_open(kind: pa.DataType) -> bool:
+        return bool(kind.num_fields) and not has(kind, pa.types.is_union)
+
+    fields = [it.with_metadata((it.metadata or {}) | OF_OBJECTS) if is_open(it.type) else it for it in table.schema]
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))

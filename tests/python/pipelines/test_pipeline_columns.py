@@ -1,6 +1,7 @@
 """The columns of an input whose fields are rare, have had no value, or change their type."""
 
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import pandas as pd
@@ -10,6 +11,7 @@ import pytest
 
 import strandline as sl
 from support.pipelines import pipeline, written
+from support.schemas import Subject, record
 
 INFERRED = {"events": sl.rows("in", time="ts")}
 
@@ -145,3 +147,47 @@ def test_a_field_of_a_schema_gets_the_type_of_its_first_value(cluster: sl.Cluste
             producer.send_table("in", [row], value_format=form)
         pipeline(cluster, "SELECT tip, card, sizes FROM events", inputs=inputs, window=None).run(until="end")
     assert cluster.topic("out").to_pyarrow(value_format="json", columns=["value"]).to_pylist() == rows
+
+
+def of_polars(events: pl.DataFrame) -> Any:
+    return events.select("x")
+
+
+def of_pandas(events: pd.DataFrame) -> Any:
+    return events[["x"]]
+
+
+@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize(
+    ("form", "cells"),
+    [
+        ("avro", [{"floor": None, "tags": []}, {"floor": 3, "tags": [1]}]),
+        ("avro", [Decimal("9.99"), Decimal("1019.99")]),
+        ("avro", [[{"price": Decimal("9.99")}], [{"price": Decimal("1019.99")}]]),
+        ("json-schema", [[{"price": None}], [{"price": 5}], [{"price": 5.5}]]),
+    ],
+    ids=["nulls", "decimals", "inner decimals", "fractions"],
+)
+def test_an_output_takes_what_its_input_has_taken(cluster: sl.Cluster, query: Any, form: str, cells: Any) -> None:
+    inputs = {"events": sl.rows("in", value_format="schema")}
+    for cell in cells:
+        with cluster.producer() as producer:
+            producer.send_table("in", [{"x": cell}], value_format=form)
+        pipeline(cluster, query, inputs=inputs, window=None, value_format=form).run(until="end")
+    assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == cells
+
+
+@pytest.mark.parametrize("path", ["paid.", ""])
+def test_a_record_that_becomes_a_union_is_reported(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, path: str
+) -> None:
+    card, cash = record("Card", amount="int"), record("Cash", given="int")
+    with cluster.producer() as producer:
+        topic = Subject(cluster, producer)
+        inputs = {"events": sl.rows(topic.topic, value_format="schema")}
+        for kinds in ([card], [card, cash]):
+            assert "union" not in caplog.text
+            paid = {"amount": 5}
+            topic.send_avro(*(record("Order", paid=kinds), {"paid": paid}) if path else (kinds, paid))
+            pipeline(cluster, f"SELECT {path}amount FROM events", inputs=inputs, window=None).run(until="end")
+    assert f"read its values from {path}Card, {path}Cash" in caplog.text
