@@ -55,10 +55,10 @@ impl OddRows {
     pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Vec<(OddRow, usize)> {
         let OddRows { first, last } = self;
         let label = |row: &OddRow| {
-            // A total begins with a word, and so do units. A single word with a digit is an id, such as `C536379`.
+            // A total begins with a word, and so do units. An id has a digit in each word, such as `C536379`.
             let (column, cell) =
                 row.cells.iter().enumerate().find(|(_, cell)| !cell.is_empty() && !is_missing(cell))?;
-            let is_id = !cell.contains(char::is_whitespace) && cell.contains(|letter: char| letter.is_ascii_digit());
+            let is_id = cell.split_whitespace().all(|word| word.contains(|letter: char| letter.is_ascii_digit()));
             (is_odd(column, cell) && !is_id).then_some(column)
         };
         let units = |row: &OddRow| {

@@ -158,7 +158,9 @@ fn units_and_totals_are_no_records() {
 
 #[test]
 fn a_row_with_an_unusual_id_is_a_record_in_each_line() {
-    for (id, line) in ["C536379", "INV-7", "a1"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line))) {
+    for (id, line) in
+        ["C536379", "INV-7", "a1", "SW1A 1AA"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line)))
+    {
         let mut rows = ["1,tea,2"; 5].map(str::to_owned);
         rows[line] = format!("{id},cake,-1");
         let text = format!("invoice,item,count\n{}\n", rows.join("\n"));
