@@ -221,9 +221,14 @@ impl Kind {
         self.fields.iter().filter(move |field| field.kind.has_others_as_text(declared(field)))
     }
 
+    /// Returns whether no type but text holds all values.
+    fn has_conflict(&self) -> bool {
+        self.own == Type::Json || self.own == Type::Unsigned && self.has_negative
+    }
+
     fn has_text_without_strings(&self) -> bool {
         let mut parts = self.item.as_deref().into_iter().chain(self.fields.iter().map(|field| &field.kind));
-        if self.own == Type::Json { !self.has_string } else { parts.any(Kind::has_text_without_strings) }
+        if self.has_conflict() { !self.has_string } else { parts.any(Kind::has_text_without_strings) }
     }
 
     fn has_others_as_text(&self, declared: &DataType) -> bool {
@@ -231,7 +236,7 @@ impl Kind {
         match declared {
             DataType::Struct(fields) => self.with_others_as_text(fields).next().is_some(),
             DataType::List(inner) => item(inner.data_type()),
-            DataType::Null if self.own == Type::Json || self.own == Type::Unsigned && self.has_negative => true,
+            DataType::Null if self.has_conflict() => true,
             DataType::Null => item(declared) || self.with_others_as_text(&Fields::empty()).next().is_some(),
             _ => false,
         }
