@@ -17,6 +17,7 @@ use strandline_columns::types::{content_of, field_of, list, map, pair_of, retype
 
 use super::Follow;
 use crate::rows::Finished;
+use crate::schema::OnError;
 
 impl Follow {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
@@ -29,8 +30,13 @@ impl Follow {
         let mut shape = self.shape.clone();
         if let (Some(schemas), Some(json)) = (&shape.schemas, &mut shape.json) {
             let found = self.collected_fields(schemas);
-            let wider =
-                |known: &FieldRef| found.find(known.name()).map_or(known.clone(), |(_, it)| grown_field(known, it));
+            let wider = |known: &FieldRef| match found.find(known.name()) {
+                // In JSON a single value can need the wider type, and the reader has chosen what becomes of such a value.
+                Some((_, own)) if shape.on_error == OnError::Raise || is_inferred(known) || !settles(own) => {
+                    grown_field(known, own)
+                }
+                _ => known.clone(),
+            };
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
         if let Some((schemas, kind)) = &mut shape.key_schemas {
