@@ -153,13 +153,16 @@ fn without_bytes(kind: &DataType) -> DataType {
 /// Gets the value of a record, and the header that may have the id of its schema.
 pub type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
-/// Returns a type of times with the next finer unit, and any other type as it is.
+/// Returns a type of times or decimals with more digits after the point, and any other type as it is.
 fn finer(kind: &DataType) -> DataType {
     let next =
         |unit: &TimeUnit| if *unit < TimeUnit::Microsecond { TimeUnit::Microsecond } else { TimeUnit::Nanosecond };
     match kind {
         DataType::Timestamp(unit, zone) => DataType::Timestamp(next(unit), zone.clone()),
         DataType::Time32(unit) | DataType::Time64(unit) => DataType::Time64(next(unit)),
+        // A decimal with fewer digits more likely lacks them before the point. With all 38, DuckDB would round other
+        // decimals to its scale.
+        DataType::Decimal128(digits @ 18..=36, scale @ ..=8) => DataType::Decimal128(digits + 2, scale + 2),
         DataType::Duration(unit) => DataType::Duration(next(unit)),
         kind => kind.clone(),
     }

@@ -117,10 +117,8 @@ pub fn wider(kind: &DataType) -> DataType {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
         DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
-        // A JSON Schema allows more digits after the point than its mark says. A product needs room for twice as many.
-        DataType::Decimal128(_, scale @ ..FINE_SCALE) => {
-            DataType::Decimal128(MAX_DIGITS, scale.saturating_mul(2).clamp(2, FINE_SCALE))
-        }
+        // A JSON Schema allows more digits after the point than its mark says.
+        DataType::Decimal128(_, ..FINE_SCALE) => DataType::Decimal128(MAX_DIGITS, FINE_SCALE),
         _ => DataType::Utf8,
     }
 }

@@ -35,6 +35,7 @@ from strandline._sending.objects import (
     has_one_type,
     in_one_unit,
     single,
+    with_more_digits,
 )
 from strandline._strandline import _json_texts
 from strandline.scan import Scan
@@ -103,8 +104,10 @@ class _Columns:
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     column = single(cells, True)
-                    return _with_all_digits(column) if self.is_for_query and not self.is_json else column
+                    return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
         elif self.value_format != "json":
+            if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
+                cells = [it.as_py() if isinstance(it, pa.Scalar) else it for it in cells]
             try:
                 # Only the objects of polars have a note already.
                 is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
@@ -233,16 +236,13 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
     return columns.table([*made.values()], [*made]) if made else pa.table({"row": pa.nulls(len(rows))}).select([])
 
 
-def _with_all_digits(column: pyarrow.Array) -> pyarrow.Array:
-    """Give decimals the largest precision, so that their schema takes larger numbers than the first ones."""
+def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
+    """Apply `with_more_digits` at any depth."""
     import pyarrow as pa
 
     from strandline._scans.arrays import replaced
 
-    table = replaced(
-        pa.table({"": column}), pa.types.is_decimal128, lambda it: it.cast(pa.decimal128(38, it.type.scale))
-    )
-    return table[0].combine_chunks()
+    return replaced(pa.table({"": column}), pa.types.is_decimal128, with_more_digits)[0].combine_chunks()
 
 
 def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:

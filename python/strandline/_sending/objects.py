@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import datetime as dt
 import graphlib
+import json
 import math
 import numbers
 import operator
@@ -201,6 +202,17 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
     return array
 
 
+def with_more_digits(decimals: pyarrow.Array) -> pyarrow.Array:
+    """Give decimals 18 digits, at least ten of them before the point, so that their schema takes larger numbers later.
+
+    With all 38 digits, pyarrow could not add them, and DuckDB would round them to combine two scales.
+    """
+    import pyarrow as pa
+
+    kind = decimals.type
+    return decimals.cast(pa.decimal128(min(max(18, kind.scale + 10, kind.precision), 38), kind.scale))
+
+
 @dataclasses.dataclass(frozen=True)
 class Typed:
     """Converts objects to Arrow, each with its own type."""
@@ -292,7 +304,12 @@ class Typed:
         for cell in cells:
             ends.append(ends[-1] + (0 if cell is None else len(cell)))
         if kind is dict:
-            keys = self.column([key for cell in present for key in cell])
+            own = [key for cell in present for key in cell]
+            if any(_group(key) is _NONE or key != key for key in own):
+                # A map has no null key, so all keys get the names that JSON has for them.
+                texts = _json_texts([{key: 0} for key in own], "value", False)
+                own = [name for text in texts for name in json.loads(str(text))]
+            keys = self.column(own)
             values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
         are_arrays = all(
@@ -336,8 +353,7 @@ class Typed:
                 raise
             return pa.array(_json_texts(list(cells), "value", False), pa.json_())
         if pa.types.is_decimal128(array.type):
-            # Otherwise the schema would allow no later value with more digits than the first ones have.
-            return array.cast(pa.decimal128(38, array.type.scale))
+            return with_more_digits(array)
         return array.cast(pa.large_string()) if array.type == pa.string() else array
 
 

@@ -42,12 +42,14 @@ pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
     /// Whether a column of decimals fits a field of other numbers.
     converts_decimals: bool,
+    /// Whether a time in any zone fits a field of local times, as UTC. That holds among times without a zone.
+    converts_zones: bool,
     pub(crate) changes: Vec<Change>,
 }
 
 impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a AvroSchema, converts_decimals: bool) -> Compiler<'a> {
-        Compiler { schema, converts_decimals, changes: Vec::new() }
+        Compiler { schema, converts_decimals, converts_zones: false, changes: Vec::new() }
     }
 
     /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
@@ -76,7 +78,7 @@ impl<'a> Compiler<'a> {
             (_, Some(Logical::Time(unit)), Time32(own) | Time64(own)) => scaled(of(own), of(&unit)),
             // A time without a zone is in UTC, as everywhere in this package.
             (_, Some(Logical::Timestamp(unit, is_utc)), Timestamp(own, zone))
-                if is_utc || matches!(zone.as_deref(), None | Some("UTC" | "+00:00")) =>
+                if is_utc || self.converts_zones || matches!(zone.as_deref(), None | Some("UTC" | "+00:00")) =>
             {
                 scaled(of(own), of(&unit))
             }
@@ -134,9 +136,10 @@ impl<'a> Compiler<'a> {
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<Write, Misfit> {
         let (mut writes, mut fits, mut first) = (Vec::new(), false, None);
         // Other numbers make the column fit their field, so no new version would take the decimals among them.
-        let converts_decimals = self.converts_decimals;
+        let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
             kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
+        self.converts_zones |= kinds.iter().any(|(_, it)| matches!(it.data_type(), DataType::Timestamp(_, None)));
         for (number, kind) in kinds.iter() {
             let as_null = match (kind.name() == NAN).then(|| self.compile(id, &DataType::Null, all)) {
                 Some(Ok(Write::Union(Some(null), _))) => Some(Write::Union(None, vec![(null, Write::Null)])),
@@ -159,7 +162,7 @@ impl<'a> Compiler<'a> {
                 }),
             ));
         }
-        self.converts_decimals = converts_decimals;
+        (self.converts_decimals, self.converts_zones) = before;
         match first.filter(|_| !fits) {
             Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),

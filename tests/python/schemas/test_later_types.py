@@ -13,6 +13,7 @@ from typing import Any
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
@@ -31,7 +32,6 @@ def follow(topic: Subject, **options: Any) -> sl.Stream:
     return topic.cluster.topic(topic.topic).stream(value_format="schema", max_wait=0, **options)
 
 
-@pytest.mark.parametrize("errors", ["raise", "null"])
 @pytest.mark.parametrize(
     ("form", "first", "later"),
     [
@@ -45,9 +45,9 @@ def follow(topic: Subject, **options: Any) -> sl.Stream:
     ],
     ids=str,
 )
-def test_a_stream_widens_a_column(topic: Subject, errors: str, form: str, first: object, later: object) -> None:
+def test_a_stream_widens_a_column(topic: Subject, form: str, first: object, later: object) -> None:
     send(topic, form, [{"id": 0, "x": first}])
-    with follow(topic, errors=errors, columns={"own": "x"}) as stream:
+    with follow(topic, columns={"own": "x"}) as stream:
         for cell in (first, later, first):
             send(topic, form, [{"id": 0, "x": cell}])
             batch = next(stream)
@@ -67,7 +67,7 @@ def test_a_stream_widens_a_column(topic: Subject, errors: str, form: str, first:
 def test_a_stream_follows_a_promotion_in_keys_and_values(topic: Subject, first: Any, later: Any, cell: object) -> None:
     for part in ("key", "value"):
         topic.register(record("R", x=first), subject=f"{topic.topic}-{part}")
-    with follow(topic, key_format="schema", columns=["key", "x"]) as stream:
+    with follow(topic, errors="null", key_format="schema", columns=["key", "x"]) as stream:
         schema = record("R", x=later)
         data = b"\0" + topic.register(schema).to_bytes(4, "big") + avro(schema, {"x": cell})
         topic.producer.send(topic.topic, data, key=data)
@@ -102,6 +102,7 @@ def test_a_field_has_the_values_of_each_language(topic: Subject) -> None:
 def test_decimals_with_more_digits_than_their_mark_can_be_multiplied(topic: Subject) -> None:
     send(topic, "json-schema", [{"x": Decimal("199.9")}], [{"x": Decimal("0.25")}])
     assert topic.scan().to_duckdb().sum("x * x").fetchall() == [(Decimal("39960.0725"),)]
+    assert topic.scan().to_duckdb().min("least(x, 0.12345)").fetchall() == [(Decimal("0.12345"),)]
 
 
 @both_formats
@@ -191,3 +192,33 @@ def test_a_declared_string_stays_one_under_a_wider_schema(new: Callable[[], Subj
     with pytest.warns(UserWarning, match="as (a )?string"):
         send(topic, "json-schema", topic.scan(columns=["value"]))
     assert [json.loads(message.value[5:]) for message in topic.messages()] == [value] * 2
+
+
+def test_a_stream_keeps_its_columns_for_an_odd_value_that_may_be_null(topic: Subject) -> None:
+    number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
+    topic.send(number, b'{"x": 1}')
+    with follow(topic, errors="null") as stream:
+        topic.send(number, b'{"x": 0.5}')
+        assert next(stream)["x"] == pa.nulls(1, pa.int64())
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+def test_libraries_compute_exactly_with_the_decimals_of_dicts(topic: Subject, form: str) -> None:
+    send(topic, form, [{"a": Decimal("0.2149"), "b": Decimal("0.30")}])
+    assert topic.scan().to_duckdb().select("least(a, b)").fetchall() == [(Decimal("0.2149"),)]
+    table = topic.scan().to_pyarrow()
+    assert pc.multiply(table["a"], table["b"]).to_pylist() == [Decimal("0.06447")]
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_a_null_key_and_a_scalar_of_arrow_are_sent(topic: Subject, form: str) -> None:
+    send(topic, form, [{"counts": {"E1": 1, None: 2}, "sum": pa.scalar(3)}])
+    (row,) = topic.rows()
+    counts = dict(row["counts"]) if form == "json-schema" else json.loads(row["counts"])
+    assert (counts, row["sum"]) == ({"E1": 1, "null": 2}, 3)
+
+
+def test_a_time_with_a_zone_among_local_ones_is_utc(topic: Subject) -> None:
+    zoned = NOON.replace(hour=13, tzinfo=dt.timezone(dt.timedelta(hours=1)))
+    send(topic, "avro", [{"x": NOON}], [{"x": NOON}, {"x": zoned}])
+    assert topic.rows() == [{"x": NOON}] * 3
