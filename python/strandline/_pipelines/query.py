@@ -200,7 +200,7 @@ class Query:
             results = found
         if self.spec.value_format == "json":
             return results
-        if self.spec.sql is None and self.spec.value_format == "protobuf":
+        if self.spec.value_format == "protobuf":
             results = {topic: _with_nested_texts(table) for topic, table in results.items()}
         # The schema of the output must not fix them as text.
         return {topic: _without_types(table, {it for _, it in untyped}) for topic, table in results.items()}

@@ -244,6 +244,8 @@ class Store:
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
                 rows = _as_inferred(table) if self.spec.value_format == "json-schema" else table
+                if self.spec.value_format == "protobuf" and all(map(pa.types.is_null, table.schema.types)):
+                    rows = table.cast(pa.schema(dict.fromkeys(table.column_names, pa.string())))
                 self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])

@@ -21,7 +21,7 @@ use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
-use crate::columns::{fieldless, resolved};
+use crate::columns::{fieldless, resolved, with_empty_structs};
 use crate::decoded::VALUE;
 use strandline_columns::column_name;
 use strandline_columns::join::{joined, joined_fields, merge_fields};
@@ -299,7 +299,8 @@ fn properties(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> Opti
     let properties = node.value.get("properties")?.as_object().filter(|properties| !properties.is_empty())?;
     let fields = properties.iter().map(|(name, value)| {
         let kind = kind_of(schema, Node { value, ..node }, around);
-        field(&column_name(name), kind)
+        // Later dicts add fields to an empty one, which a stream or a pipeline could not add to text.
+        field(&column_name(name), if value[inferred::INFERRED].is_u64() { with_empty_structs(&kind) } else { kind })
     });
     Some(joined_fields(&Fields::empty(), &fields.collect()))
 }

@@ -191,3 +191,19 @@ def test_a_record_that_becomes_a_union_is_reported(
             topic.send_avro(*(record("Order", paid=kinds), {"paid": paid}) if path else (kinds, paid))
             pipeline(cluster, f"SELECT {path}amount FROM events", inputs=inputs, window=None).run(until="end")
     assert f"read its values from {path}Card, {path}Cash" in caplog.text
+
+
+@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize(
+    ("form", "first", "later"), [("protobuf", None, "a"), ("protobuf", [], ["a"]), ("json", {}, {"a": 1})], ids=str
+)
+def test_an_empty_first_value_changes_no_later_one(
+    cluster: sl.Cluster, query: Any, form: str, first: Any, later: Any
+) -> None:
+    inputs = {"events": sl.rows("in", value_format="schema")}
+    for cell in (first, later):
+        with cluster.producer() as producer:
+            producer.send_table("in", [{"x": cell}], value_format="json-schema")
+        pipeline(cluster, query, inputs=inputs, window=None, value_format=form).run(until="end")
+    last = cluster.topic("out").to_pyarrow(start=1, value_format="json" if form == "json" else "schema")
+    assert last["x"].to_pylist() == [later]
