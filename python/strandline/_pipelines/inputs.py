@@ -120,6 +120,7 @@ class Reader:
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
         self._wanted = None if chosen is None else {main, *self._named}
         self._has_searched = self._is_full = False
+        self._rounded: set[Path] = set()
         # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
@@ -196,10 +197,21 @@ class Reader:
             found = _inferred(scan.widened())
             self._take_fractions(found, ranges)
             self._continue_with(found)
+            self._warn_of_rounding(found)
         except ValueError as error:
             if self.fields is None:
                 raise
             self._leave_out(str(error))
+
+    def _warn_of_rounding(self, found: pa.Schema) -> None:
+        """Warn once of each field that stays float64, although a scan needs text for its values."""
+        floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
+        for path, kind in leaf_types(found).items():
+            if kind == pa.string() and path in floats and path not in self._rounded:
+                self._rounded.add(path)
+                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 does not hold"
+                advice = "Numbers among them are rounded: give the input a schema with a decimal"
+                LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
 
     def _take_fractions(self, found: pa.Schema, ranges: Ranges | None) -> None:
         """Change each field of integers to float64 if it has a fraction, unless that would round one of its integers.

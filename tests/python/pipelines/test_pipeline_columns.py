@@ -207,3 +207,10 @@ def test_an_empty_first_value_changes_no_later_one(
         pipeline(cluster, query, inputs=inputs, window=None, value_format=form).run(until="end")
     last = cluster.topic("out").to_pyarrow(start=1, value_format="json" if form == "json" else "schema")
     assert last["x"].to_pylist() == [later]
+
+
+def test_a_number_that_is_rounded_is_reported(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    for count, price in enumerate([Decimal("19.99"), Decimal("19.99") * 7 / 31]):
+        put(cluster, {"line": {"price": price}})
+        pipeline(cluster, "SELECT line FROM events", inputs={"events": "in"}, window=None).run(until="end")
+        assert caplog.text.count("line.price of in has values that float64 does not hold") == count
