@@ -86,7 +86,7 @@ enum Texts<'a> {
 
 impl<'a> Texts<'a> {
     /// Returns the places of a column, if it has any. `kind` is the [`described`] type of the schemas in `nodes`.
-    /// `scanned` has the places at which a scan has returned JSON; `true` stands for all.
+    /// `scanned` has the places at which a scan has returned JSON; `true` means all places.
     fn of(
         schema: &'a JsonSchema,
         nodes: &dyn Fn() -> Vec<Node<'a>>,
