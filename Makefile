@@ -35,6 +35,7 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 RELEASE := 441a07b
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
+WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 
 # Runs the Python tests that match a marker expression: JOBS at once, except those that need the machine alone. The
 # faulthandler ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
@@ -59,13 +60,14 @@ test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and P
 	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
-# The trap lets Ctrl-C end the background job.
+# Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: ## run the tests of the Rust code
 	cargo test $(LOCKED) $(ALL) --no-run
-	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) & whole=$$!; \
-	cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || { wait $$whole; exit 1; }; wait $$whole
+	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
+	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
+	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
 
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long)
