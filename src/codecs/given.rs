@@ -19,6 +19,10 @@ use crate::write_cells::{is_nan, is_null};
 const CELLS: &str = "strandline.cells";
 /// The key in the metadata of a column that has only nulls so far.
 const EMPTY: &str = "strandline.empty";
+/// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
+const DICTS: &str = "strandline.dicts";
+/// The key in the metadata of a pipeline's field that has fractions. `python/strandline/_pipelines/outputs.py` sets it.
+const FRACTIONS: &str = "strandline.fractions";
 /// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
 pub(crate) const NAN: &str = "nan";
 /// The child of a union that has no cells, and only makes text of a new field.
@@ -38,6 +42,16 @@ pub(crate) fn may_be_text(column: &Field) -> bool {
 /// Returns whether the nulls of a column were NaN, as in pandas, so that a field that cannot be null gets NaN.
 pub(crate) fn has_nan_as_null(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "nan")
+}
+
+/// Returns whether a column of objects comes from rows that were dicts.
+pub(crate) fn is_of_dicts(column: &Field) -> bool {
+    column.metadata().contains_key(DICTS)
+}
+
+/// Returns whether a new version promotes a field of integers, or of lists of them, to doubles for this column.
+pub(crate) fn has_fractions(column: &Field) -> bool {
+    column.metadata().contains_key(FRACTIONS) || item_of(column.data_type()).is_some_and(|item| has_fractions(item))
 }
 
 /// Returns whether a column has only nulls so far. Its type then says nothing, and it fits each field that may be null.

@@ -91,3 +91,10 @@ fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Re
 
 #[cfg(test)]
 mod tests;
+
+/// Returns whether the subject of a topic refuses a version with wider types. A writer needs no right to read its
+/// compatibility, so a registry that does not show it counts as one with the default, `BACKWARD`.
+pub async fn fixes_types(registry: &RegistryClient, topic: &str) -> bool {
+    let subject = registry.settings().subjects.subject(topic, &avro::recipe::record_name(topic));
+    registry.checks_forward(&subject).await.unwrap_or(false)
+}

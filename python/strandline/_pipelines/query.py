@@ -200,8 +200,6 @@ class Query:
             results = found
         if self.spec.value_format == "json":
             return results
-        if self.spec.value_format == "protobuf":
-            results = {topic: _with_nested_texts(table) for topic, table in results.items()}
         # The schema of the output must not fix them as text.
         return {topic: _without_types(table, {it for _, it in untyped}) for topic, table in results.items()}
 
@@ -339,12 +337,6 @@ def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
     starts = pc.unique(table["window_start"])
     ends = pa.array([grid.end(start) for start in starts.cast(pa.int64()).to_pylist()], starts.type)
     return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))
-
-
-def _with_nested_texts(table: pa.Table) -> pa.Table:
-    """Give the type text to the untyped parts of nested columns, because Protobuf has no type null."""
-    fields = [it if pa.types.is_null(it.type) else it.with_type(as_text(it.type)) for it in table.schema]
-    return conformed(table, pa.schema(fields))
 
 
 def _without_types(table: pa.Table, names: set[str]) -> pa.Table:

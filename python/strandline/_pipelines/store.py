@@ -14,6 +14,7 @@ import math
 import time
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pyarrow as pa
@@ -21,10 +22,9 @@ import pyarrow as pa
 from strandline import errors
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
+from strandline._pipelines.outputs import for_schema
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import retirement, topic_of
-from strandline._scans.arrays import has
-from strandline._sending.frames import OF_OBJECTS
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -243,9 +243,7 @@ class Store:
                     value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
-                rows = _as_inferred(table) if self.spec.value_format == "json-schema" else table
-                if self.spec.value_format == "protobuf" and all(map(pa.types.is_null, table.schema.types)):
-                    rows = table.cast(pa.schema(dict.fromkeys(table.column_names, pa.string())))
+                rows = for_schema(table, self.spec.value_format, partial(self._fixes_types, topic))
                 self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
@@ -273,6 +271,10 @@ class Store:
                 transaction.send_offsets(self._group, self._offsets)
             self._committed_at = time.monotonic()
 
+    def _fixes_types(self, topic: str) -> bool:
+        # DuckDB chooses the types of its own results.
+        return self.spec.sql is None and self._producer._fixes_types(topic)
+
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
@@ -285,13 +287,3 @@ class Store:
             raise PipelineError(f"{sentence}: {error}") from error
         ends = self._written.setdefault(topic, {})
         ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})
-
-
-def _as_inferred(table: pa.Table) -> pa.Table:
-    """Mark the nested columns like those of dicts, so that later results widen their properties in a JSON Schema."""
-
-    def is_open(kind: pa.DataType) -> bool:
-        return bool(kind.num_fields) and not has(kind, pa.types.is_union)
-
-    fields = [it.with_metadata((it.metadata or {}) | OF_OBJECTS) if is_open(it.type) else it for it in table.schema]
-    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 _CELLS = "strandline.cells"
 OF_OBJECTS = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
+_OF_DICTS = {"strandline.dicts": ""}
 
 
 @dataclass
@@ -70,11 +71,12 @@ class _Columns:
         """Return whether a column is only a field of the value."""
         return name not in (*self.whole, self.timestamp, *self.keys)
 
-    def table(self, columns: Sequence[Any], names: Sequence[str]) -> pyarrow.Table:
-        """Return the table of these columns."""
+    def table(self, columns: Sequence[Any], names: Sequence[str], of_dicts: bool = False) -> pyarrow.Table:
+        """Return the table of these columns. With `of_dicts`, its rows were given as dicts."""
         import pyarrow as pa
 
-        notes = [{_CELLS: self.notes[name]} if name in self.notes else None for name in names]
+        origin = _OF_DICTS if of_dicts else {}
+        notes = [{_CELLS: self.notes[name]} | origin if name in self.notes else None for name in names]
         fields = [pa.field(name, it.type, metadata=note) for name, it, note in zip(names, columns, notes, strict=True)]
         return pa.Table.from_arrays(columns, schema=pa.schema(fields))
 
@@ -232,8 +234,10 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
         made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
-    # A table without columns keeps its number of rows.
-    return columns.table([*made.values()], [*made]) if made else pa.table({"row": pa.nulls(len(rows))}).select([])
+    if not made:
+        # A table without columns keeps its number of rows.
+        return pa.table({"row": pa.nulls(len(rows))}).select([])
+    return columns.table([*made.values()], [*made], of_dicts=True)
 
 
 def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:

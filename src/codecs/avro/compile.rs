@@ -11,7 +11,9 @@ use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
 use crate::avro::write::Write;
-use crate::given::{NAN, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as};
+use crate::given::{
+    NAN, has_fractions, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as,
+};
 use crate::logical::Logical;
 use crate::texts::nanos;
 use crate::write_cells::{Entries, NOT_NULL, may_be_whole};
@@ -44,12 +46,14 @@ pub(crate) struct Compiler<'a> {
     converts_decimals: bool,
     /// Whether a time in any zone fits a field of local times, as UTC. That holds among times without a zone.
     converts_zones: bool,
+    /// Whether the column of the current field has fractions, so that it fits no integers.
+    has_fractions: bool,
     pub(crate) changes: Vec<Change>,
 }
 
 impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a AvroSchema, converts_decimals: bool) -> Compiler<'a> {
-        Compiler { schema, converts_decimals, converts_zones: false, changes: Vec::new() }
+        Compiler { schema, converts_decimals, converts_zones: false, has_fractions: false, changes: Vec::new() }
     }
 
     /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
@@ -92,6 +96,7 @@ impl<'a> Compiler<'a> {
             (_, Some(own @ (Logical::Timestamp(..) | Logical::Date)), _) if column.is_integer() => {
                 Write::SinceEpoch(own.column(), OnceLock::new())
             }
+            (Kind::Int | Kind::Long, ..) if self.has_fractions => return Err(misfit()),
             (Kind::Int | Kind::Long, ..) if column.is_integer() || may_be_whole(&column) && logical.is_none() => {
                 scaled(1, 1)
             }
@@ -284,7 +289,9 @@ impl<'a> Compiler<'a> {
             let is_text =
                 branches(schema, field.schema).any(|it| matches!(schema.kind(it), Kind::String | Kind::Bytes));
             let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
+            self.has_fractions = has_fractions(column);
             let mut write = self.inner(field.schema, column.data_type(), written_as(column, &all));
+            self.has_fractions = false;
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);

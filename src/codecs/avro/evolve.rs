@@ -8,8 +8,8 @@ use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
 use crate::avro::compile::Change;
-use crate::given::may_be_text;
-use strandline_columns::types::{flat, pair_of};
+use crate::given::{has_fractions, may_be_text};
+use strandline_columns::types::{flat, item_of, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
 /// another one, the reason is returned too.
@@ -34,7 +34,8 @@ pub(crate) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new),
             Some(field) if !is_new => {
-                if !widen_null(&mut field["type"], &new["type"]) {
+                let is_promoted = has_fractions(column) && promote(&mut field["type"], column.data_type());
+                if !is_promoted && !widen_null(&mut field["type"], &new["type"]) {
                     (field["type"], field["default"]) = (new["type"].clone(), Value::Null);
                     replaces.get_or_insert_with(|| reason.clone());
                 }
@@ -64,6 +65,19 @@ fn widen_null(known: &mut Value, new: &Value) -> bool {
         known => Some(known),
     };
     same.and_then(|same| same.get_mut(key)).is_some_and(|inner| widen_null(inner, &new[1][key]))
+}
+
+/// Replaces an integer without a logical type by `double`, where a column has its numbers. Returns whether there is one.
+fn promote(known: &mut Value, column: &DataType) -> bool {
+    match (known, item_of(column)) {
+        (Value::Array(branches), _) => branches.iter_mut().any(|branch| promote(branch, column)),
+        (known, Some(item)) => known.get_mut("items").is_some_and(|items| promote(items, item.data_type())),
+        (known, None) if *known == "int" || *known == "long" => {
+            *known = "double".into();
+            true
+        }
+        _ => false,
+    }
 }
 
 /// Returns the definition of a record in the JSON of a schema.

@@ -10,13 +10,16 @@
 //! | strings with two meanings, such as dates and text | string |
 //! | two objects | the properties of both |
 //! | any other two types | no condition |
+//!
+//! A subject with the compatibility `FORWARD` or `FULL` refuses such versions. There, the first schema of a list of dicts
+//! has no condition for these properties, and the rows of a frame are checked against the latest one.
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Value, json};
 use strandline_columns::MANY_FIELDS;
 use strandline_registry::json::Node;
 
-use crate::given::TEXT;
+use crate::given::{TEXT, has_fractions};
 use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 
@@ -25,8 +28,12 @@ pub(super) const INFERRED: &str = "strandline.inferred";
 /// After this many a property allows all values. Otherwise names that are data, such as ids, would make versions without end.
 const MAX_VERSIONS: u64 = 256;
 
-/// Returns a marked property that also allows the values of a column; `None` if it stays as it is.
+/// Returns a marked property, or one of integers for a pipeline's fractions, that also allows the values of a column;
+/// `None` if it stays as it is.
 pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
+    if has_fractions(column) && *property == json!({"type": ["integer", "null"]}) {
+        return Some(value_schema(column));
+    }
     let versions = property[INFERRED].as_u64()?;
     let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;
     if versions >= MAX_VERSIONS {

@@ -30,17 +30,16 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
-use crate::Error;
 use crate::avro::recipe::record_name;
-use crate::check_registers;
 use crate::decoded::VALUE;
-use crate::given::{TEXT, has_objects, has_union, is_empty, may_be_text, merged_field};
+use crate::given::{TEXT, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field};
 use crate::json_schema;
 use crate::json_schema::inferred::{mark, widened};
 use crate::json_schema::marks::{places_by_name, warning_unless_restored};
 pub use crate::json_schema::scanned::Top;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, MAP, exact_name};
+use crate::{Error, check_registers, fixes_types};
 use strandline_columns::MANY_FIELDS;
 use strandline_columns::encoder::JSON;
 use strandline_columns::types::flat;
@@ -81,11 +80,17 @@ pub async fn framing(
     let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
     let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
     let (mut is_loose, mut changes) = (false, Vec::new());
-    let described = columns.iter().map(|column| {
-        let own = described(column);
-        if let Some(root) = known.map(|known| known.root().value).filter(|_| settings.registers && !is_empty(column))
-            && let Some(wider) = widened(&root["properties"][column.name()], column)
-        {
+    let wider = |column: &&Field| {
+        let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
+        Some((root, widened(&root["properties"][column.name()], column)?))
+    };
+    let wider: Vec<_> = columns.iter().map(wider).collect();
+    let is_first = |column: &&Field| known.is_none() && is_of_dicts(column) && is_inferred(column);
+    let depends_on_versions = wider.iter().any(Option::is_some) || columns.iter().any(is_first);
+    let is_fixed = depends_on_versions && fixes_types(registry, topic).await;
+    let described = columns.iter().zip(wider).map(|(column, wider)| {
+        let own = if is_fixed && is_first(column) { any(column) } else { described(column) };
+        if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
             changes.push((root, Some(column.name().clone()), wider));
             return any(&own);
         }

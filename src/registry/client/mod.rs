@@ -249,6 +249,16 @@ impl RegistryClient {
         Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, answer)))
     }
 
+    /// Returns whether the earlier versions of a subject must be able to read the values of a new one.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn checks_forward(&self, subject: &str) -> Result<bool> {
+        let path = format!("/config/{}?defaultToGlobal=true", percent::encode(subject));
+        let config = self.send("GET", &path, None).await?;
+        Ok(config["compatibilityLevel"].as_str().is_some_and(|it| it.starts_with("FORWARD") || it.starts_with("FULL")))
+    }
+
     /// Registers a schema, and returns its id.
     ///
     /// # Errors

@@ -214,3 +214,41 @@ def test_a_number_that_is_rounded_is_reported(cluster: sl.Cluster, caplog: pytes
         put(cluster, {"line": {"price": price}})
         pipeline(cluster, "SELECT line FROM events", inputs={"events": "in"}, window=None).run(until="end")
         assert caplog.text.count("line.price of in has values that float64 does not hold") == count
+
+
+def passed(cluster: sl.Cluster, query: Any, form: str, cells: list[Any], compatibility: str) -> Subject:
+    """Run one step for each cell of plain JSON, and return the output."""
+    with cluster.producer() as producer:
+        out = Subject(cluster, producer)
+    out.ask("PUT", f"/config/{out.name}", compatibility=compatibility)
+    for cell in cells:
+        put(cluster, {"x": cell})
+        cluster.pipeline("p", query, inputs={"events": sl.rows("in")}, output=out.topic, value_format=form).run(
+            until="end"
+        )
+    return out
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize(
+    "cells", [[None, 1, 2.5, 3], [[1], [2.5]], [[{"a": 1, "b": 1}], [{"a": 0.5, "b": 2}]]], ids=str
+)
+def test_a_fraction_promotes_the_integers_of_an_output(cluster: sl.Cluster, query: Any, form: str, cells: Any) -> None:
+    assert [row["x"] for row in passed(cluster, query, form, cells, "BACKWARD").rows()] == cells
+
+
+@pytest.mark.parametrize(("form", "compatibility"), [("avro", "BACKWARD"), ("json-schema", "FULL")])
+def test_whole_floats_need_no_new_version(cluster: sl.Cluster, form: str, compatibility: str) -> None:
+    def query(events: pa.Table) -> Any:
+        return pa.table({"x": [{"a": float(it) if it else it, "b": 0.5} for it in events["x"].to_pylist()]})
+
+    out = passed(cluster, query, form, [0, 1], compatibility)
+    assert ([row["x"]["a"] for row in out.rows()], out.latest()["version"]) == ([0, 1], 1)
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+@pytest.mark.parametrize("query", [of_polars, of_pandas])
+def test_an_output_that_cannot_be_widened_takes_text_after_null(cluster: sl.Cluster, query: Any, form: str) -> None:
+    cells = [{"id": 1, "note": None, "tags": []}, {"id": 2, "note": "a", "tags": ["b"]}]
+    assert [row["x"] for row in passed(cluster, query, form, cells, "FULL").rows()] == cells

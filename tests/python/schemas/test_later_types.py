@@ -222,3 +222,18 @@ def test_a_time_with_a_zone_among_local_ones_is_utc(topic: Subject) -> None:
     zoned = NOON.replace(hour=13, tzinfo=dt.timezone(dt.timedelta(hours=1)))
     send(topic, "avro", [{"x": NOON}], [{"x": NOON}, {"x": zoned}])
     assert topic.rows() == [{"x": NOON}] * 3
+
+
+@pytest.mark.parametrize("compatibility", ["FORWARD", "FULL_TRANSITIVE"])
+def test_a_subject_that_cannot_be_widened_takes_later_dicts(topic: Subject, compatibility: str) -> None:
+    topic.ask("PUT", f"/config/{topic.name}", compatibility=compatibility)
+    rows = [{"x": cell} for cell in ({"a": None}, {"a": 1}, {"a": 1.5, "b": []}, [1])]
+    send(topic, "json-schema", *([row] for row in rows))
+    assert [json.loads(message.value[5:]) for message in topic.messages()] == rows
+
+
+def test_a_subject_that_cannot_be_widened_checks_the_rows_of_a_frame(topic: Subject) -> None:
+    topic.ask("PUT", f"/config/{topic.name}", compatibility="FULL")
+    send(topic, "json-schema", pd.DataFrame({"x": [[1]]}))
+    sent = topic.producer.send_table(topic.topic, pd.DataFrame({"x": [[2.0], [2.5]]}), value_format="json-schema")
+    assert ([row for row, _ in sent.failed], topic.rows()) == ([1], [{"x": [1]}, {"x": [2]}])

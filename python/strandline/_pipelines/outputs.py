@@ -1,0 +1,57 @@
+"""Prepares a result for the schema of its topic. The types of a result follow its values, so the schema must too."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.fields import as_text, conformed
+from strandline._scans.arrays import has
+from strandline._sending.frames import OF_OBJECTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+# The metadata of a field for which a new version promotes integers to doubles; `src/codecs/given.rs` reads it.
+_FRACTIONS = {"strandline.fractions": ""}
+
+
+def for_schema(table: pa.Table, value_format: str, fixes_types: Callable[[], bool]) -> pa.Table:
+    """Return a result with the types and marks for its format. `fixes_types` returns whether null would stay null."""
+    if value_format == "json":
+        return table
+    is_protobuf = value_format == "protobuf"
+    if is_protobuf and all(map(pa.types.is_null, table.schema.types)):
+        return table.cast(pa.schema(dict.fromkeys(table.column_names, pa.string())))
+    # Protobuf has no type null. A whole column of that type is left out of the value.
+    typed = pa.schema([it if pa.types.is_null(it.type) else it.with_type(as_text(it.type)) for it in table.schema])
+    if typed != table.schema and (is_protobuf or fixes_types()):
+        table = conformed(table, typed)
+    fields = map(_with_fractions, table.schema, table.columns)
+    marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
+
+
+def _as_inferred(field: pa.Field) -> pa.Field:
+    """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
+    return _marked(field, OF_OBJECTS) if field.type.num_fields and not has(field.type, pa.types.is_union) else field
+
+
+def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
+    """Mark a field, and those within it, if its cells have a fraction."""
+    kind = field.type
+    if not has(kind, pa.types.is_float64):
+        return field
+    if pa.types.is_struct(kind):
+        return field.with_type(pa.struct([*map(_with_fractions, kind, cells.flatten())]))
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        item = _with_fractions(kind.value_field, pc.list_flatten(cells))
+        return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))
+    has_fraction = pa.types.is_float64(kind) and pc.any(pc.less(pc.floor(cells), cells)).as_py()
+    return _marked(field, _FRACTIONS) if has_fraction else field
+
+
+def _marked(field: pa.Field, mark: dict[str, str]) -> pa.Field:
+    return field.with_metadata((field.metadata or {}) | mark)
