@@ -1785,7 +1785,6 @@ class Producer(_Producers):
         ...     sent.result(timeout=10).offset
         0
         """
-    def _fixes_types(self, topic: str) -> bool: ...
     def send_table(
         self,
         topic: TopicName,

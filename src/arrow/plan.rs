@@ -34,7 +34,7 @@ use super::schema::Column;
 use super::source::SharedSource;
 use super::stored::newest_messages;
 use strandline_codecs::json_schema::{marks, write as json_schema};
-use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given};
+use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given, written_columns};
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
@@ -270,7 +270,9 @@ impl TablePlan {
                     fields[at] = given::with_first_cells(&fields[at], cells);
                 }
             }
-            let columns: Vec<(usize, &Field)> = indexes.into_iter().zip(&fields).collect();
+            let untyped = fields.iter().find_map(marks::warning);
+            let written = written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
+            let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
             let value = match kind {
                 SchemaType::Avro => {
                     Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?))
@@ -286,7 +288,7 @@ impl TablePlan {
                     Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
                 }
             };
-            Ok(TablePlan { value, has_schema_id: true, untyped: fields.iter().find_map(marks::warning), ..self })
+            Ok(TablePlan { value, has_schema_id: true, untyped, ..self })
         })
     }
 

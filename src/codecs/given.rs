@@ -21,8 +21,12 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
 const DICTS: &str = "strandline.dicts";
-/// The key in the metadata of a pipeline's field that has fractions. `python/strandline/_pipelines/outputs.py` sets it.
+/// The key in the metadata of a pipeline's column. `python/strandline/_pipelines/outputs.py` sets it and the next one.
+const RESULT: &str = "strandline.result";
+/// The key in the metadata of a pipeline's field that has fractions.
 const FRACTIONS: &str = "strandline.fractions";
+/// The key in the metadata of a column whose new fields have text in place of the type null.
+const NULL_AS_TEXT: &str = "strandline.null-as-text";
 /// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
 pub(crate) const NAN: &str = "nan";
 /// The child of a union that has no cells, and only makes text of a new field.
@@ -47,6 +51,26 @@ pub(crate) fn has_nan_as_null(column: &Field) -> bool {
 /// Returns whether a column of objects comes from rows that were dicts.
 pub(crate) fn is_of_dicts(column: &Field) -> bool {
     column.metadata().contains_key(DICTS)
+}
+
+/// Returns whether a column is part of a pipeline's result.
+pub(crate) fn is_result(column: &Field) -> bool {
+    column.metadata().contains_key(RESULT)
+}
+
+/// Marks a column for [`for_new_field`].
+pub(crate) fn set_null_as_text(column: &mut Field) {
+    column.metadata_mut().insert(NULL_AS_TEXT.to_owned(), String::new());
+}
+
+/// Returns a type of a column with text in place of null, if the column has that mark.
+pub(crate) fn for_new_field(column: &Field, kind: DataType) -> DataType {
+    match (&kind, item_of(&kind)) {
+        _ if !column.metadata().contains_key(NULL_AS_TEXT) => kind,
+        (DataType::Null, _) => DataType::LargeUtf8,
+        (_, Some(item)) => DataType::List(retyped(item, for_new_field(column, item.data_type().clone()))),
+        _ => with_children(&kind, |_, it| for_new_field(column, it.data_type().clone())),
+    }
 }
 
 /// Returns whether a new version promotes a field of integers, or of lists of them, to doubles for this column.
@@ -93,7 +117,7 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
             })
         }
         (_, Some(item)) => DataType::List(Arc::new(merged_field(item))),
-        _ => with_children(kind, |_, field| merged(field.data_type())),
+        _ => with_children(kind, |_, field| for_new_field(field, merged(field.data_type()))),
     }
 }
 
@@ -120,7 +144,7 @@ pub(crate) fn merged_for_field(kind: &DataType) -> DataType {
 
 /// Returns a field with its [`merged`] type.
 pub(crate) fn merged_field(field: &Field) -> Field {
-    field.clone().with_data_type(merged(field.data_type()))
+    field.clone().with_data_type(for_new_field(field, merged(field.data_type())))
 }
 
 /// Returns the merged type of a struct's field, or without a name of a list's items. `all` is the merged type at the place

@@ -28,6 +28,7 @@ mod json_text;
 mod logical;
 mod plan;
 mod protobuf;
+mod results;
 mod texts;
 mod write_cells;
 
@@ -44,6 +45,7 @@ pub use self::builder::{Finished, SchemaBuilder};
 pub use self::decoded::KEY;
 pub use self::json_text::json_text;
 pub use self::protobuf::recipe::{Newest, ProtobufRecipe};
+pub use self::results::written_columns;
 pub use self::write_cells::recast;
 
 /// An error that concerns more than one value.
@@ -94,7 +96,7 @@ mod tests;
 
 /// Returns whether the subject of a topic refuses a version with wider types. A writer needs no right to read its
 /// compatibility, so a registry that does not show it counts as one with the default, `BACKWARD`.
-pub async fn fixes_types(registry: &RegistryClient, topic: &str) -> bool {
+async fn fixes_types(registry: &RegistryClient, topic: &str) -> bool {
     let subject = registry.settings().subjects.subject(topic, &avro::recipe::record_name(topic));
     registry.checks_forward(&subject).await.unwrap_or(false)
 }

@@ -413,12 +413,6 @@ faces! {
             send_table::send(py, inner, &topic, data, &options, with_schema)
         }
 
-        /// Return whether the subject of a topic refuses a version with wider types.
-        fn _fixes_types(&self, py: Python<'_>, topic: &str) -> PyResult<bool> {
-            let Some(registry) = self.0.inner()?.source.registry() else { return Ok(false) };
-            runtime::wait(py, strandline_codecs::fixes_types(registry, topic))
-        }
-
         /// Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
         ///
         /// The producer needs a `transactional_id`. It names the work, and stays the same when the program starts again.

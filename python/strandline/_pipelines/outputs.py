@@ -2,34 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.fields import as_text, conformed
 from strandline._scans.arrays import has
 from strandline._sending.frames import OF_OBJECTS
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-# The metadata of a field for which a new version promotes integers to doubles; `src/codecs/given.rs` reads it.
+# `src/codecs/given.rs` reads these marks.
+_RESULT = {"strandline.result": ""}
 _FRACTIONS = {"strandline.fractions": ""}
 
 
-def for_schema(table: pa.Table, value_format: str, fixes_types: Callable[[], bool]) -> pa.Table:
-    """Return a result with the types and marks for its format. `fixes_types` returns whether null would stay null."""
+def for_schema(table: pa.Table, value_format: str) -> pa.Table:
+    """Return a result with the marks for its format."""
     if value_format == "json":
         return table
-    is_protobuf = value_format == "protobuf"
-    if is_protobuf and all(map(pa.types.is_null, table.schema.types)):
-        return table.cast(pa.schema(dict.fromkeys(table.column_names, pa.string())))
-    # Protobuf has no type null. A whole column of that type is left out of the value.
-    typed = pa.schema([it if pa.types.is_null(it.type) else it.with_type(as_text(it.type)) for it in table.schema])
-    if typed != table.schema and (is_protobuf or fixes_types()):
-        table = conformed(table, typed)
-    fields = map(_with_fractions, table.schema, table.columns)
+    fields = [_marked(it, _RESULT) for it in map(_with_fractions, table.schema, table.columns)]
     marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
     return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
 

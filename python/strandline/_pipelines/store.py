@@ -14,7 +14,6 @@ import math
 import time
 from contextlib import suppress
 from dataclasses import asdict
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pyarrow as pa
@@ -238,12 +237,9 @@ class Store:
         with self._producer.transaction() as transaction:
             for topic, table in results:
                 key, value = self.spec.key_of(topic), table.column_names
-                if self.spec.value_format != "json":
-                    # A column of only nulls has no type yet, and a schema that has it as null takes no value later.
-                    value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
-                rows = for_schema(table, self.spec.value_format, partial(self._fixes_types, topic))
+                rows = for_schema(table, self.spec.value_format)
                 self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
@@ -270,10 +266,6 @@ class Store:
             with self._producer.transaction() as transaction:
                 transaction.send_offsets(self._group, self._offsets)
             self._committed_at = time.monotonic()
-
-    def _fixes_types(self, topic: str) -> bool:
-        # DuckDB chooses the types of its own results.
-        return self.spec.sql is None and self._producer._fixes_types(topic)
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)

@@ -32,7 +32,7 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::avro::recipe::record_name;
 use crate::decoded::VALUE;
-use crate::given::{TEXT, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field};
+use crate::given::{TEXT, for_new_field, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field};
 use crate::json_schema;
 use crate::json_schema::inferred::{mark, widened};
 use crate::json_schema::marks::{places_by_name, warning_unless_restored};
@@ -89,7 +89,10 @@ pub async fn framing(
     let depends_on_versions = wider.iter().any(Option::is_some) || columns.iter().any(is_first);
     let is_fixed = depends_on_versions && fixes_types(registry, topic).await;
     let described = columns.iter().zip(wider).map(|(column, wider)| {
-        let own = if is_fixed && is_first(column) { any(column) } else { described(column) };
+        let mut own = if is_fixed && is_first(column) { any(column) } else { described(column) };
+        if known.is_none() {
+            own.set_data_type(for_new_field(column, own.data_type().clone()));
+        }
         if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
             changes.push((root, Some(column.name().clone()), wider));
             return any(&own);

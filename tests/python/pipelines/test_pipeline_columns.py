@@ -216,11 +216,15 @@ def test_a_number_that_is_rounded_is_reported(cluster: sl.Cluster, caplog: pytes
         assert caplog.text.count("line.price of in has values that float64 does not hold") == count
 
 
-def passed(cluster: sl.Cluster, query: Any, form: str, cells: list[Any], compatibility: str) -> Subject:
+def passed(
+    cluster: sl.Cluster, query: Any, form: str, cells: list[Any], compatibility: str, schema: Any = None
+) -> Subject:
     """Run one step for each cell of plain JSON, and return the output."""
     with cluster.producer() as producer:
         out = Subject(cluster, producer)
     out.ask("PUT", f"/config/{out.name}", compatibility=compatibility)
+    if schema is not None:
+        out.register(schema, form.upper())
     for cell in cells:
         put(cluster, {"x": cell})
         cluster.pipeline("p", query, inputs={"events": sl.rows("in")}, output=out.topic, value_format=form).run(
@@ -247,8 +251,44 @@ def test_whole_floats_need_no_new_version(cluster: sl.Cluster, form: str, compat
     assert ([row["x"]["a"] for row in out.rows()], out.latest()["version"]) == ([0, 1], 1)
 
 
-@pytest.mark.parametrize("form", ["avro", "json-schema"])
-@pytest.mark.parametrize("query", [of_polars, of_pandas])
-def test_an_output_that_cannot_be_widened_takes_text_after_null(cluster: sl.Cluster, query: Any, form: str) -> None:
-    cells = [{"id": 1, "note": None, "tags": []}, {"id": 2, "note": "a", "tags": ["b"]}]
+@pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+def test_an_output_that_cannot_be_widened_takes_gaps(cluster: sl.Cluster, query: Any, form: str) -> None:
+    cells = [
+        {"floor": 1, "sizes": [1], "note": None, "tags": []},
+        {"floor": None, "sizes": [], "note": "a", "tags": ["b"]},
+    ]
     assert [row["x"] for row in passed(cluster, query, form, cells, "FULL").rows()] == cells
+
+
+@pytest.mark.parametrize(("form", "cell"), [("avro", 5), ("protobuf", 5), ("json-schema", "a")])
+def test_an_output_that_cannot_be_widened_takes_a_first_value(cluster: sl.Cluster, form: str, cell: object) -> None:
+    out = passed(cluster, "SELECT x, 1 AS id FROM events", form, [None, None, cell, None], "FULL")
+    assert [row["x"] for row in out.rows()] == [None, None, cell, None]
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+def test_a_column_without_values_reaches_the_next_pipeline(cluster: sl.Cluster, form: str) -> None:
+    rows = [{"id": 1, "x": cell} for cell in (None, 5)]
+    for row in rows:
+        put(cluster, row)
+        for source, output in ((sl.rows("in"), "mid"), (sl.rows("mid", value_format="schema"), "out")):
+            step = cluster.pipeline(
+                output, "SELECT id, x FROM e", inputs={"e": source}, output=output, value_format=form
+            )
+            step.run(until="end")
+    assert cluster.topic("out").to_pyarrow(value_format="schema", columns=["value"]).to_pylist() == rows
+
+
+@pytest.mark.parametrize("compatibility", ["BACKWARD", "FULL"])
+def test_no_default_replaces_the_nulls_of_a_result(cluster: sl.Cluster, compatibility: str) -> None:
+    schema = record("Order", id="int", x=["string", "null"])
+    schema["fields"][1]["default"] = "EUR"
+    out = passed(cluster, "SELECT 1 AS id, x FROM events", "avro", [None], compatibility, schema)
+    assert out.rows() == [{"id": 1, "x": None}]
+
+
+def test_no_zero_replaces_the_nulls_of_a_result(cluster: sl.Cluster) -> None:
+    schema = 'syntax = "proto3"; message Order { int32 id = 1; double x = 2; }'
+    with pytest.raises(sl.PipelineError, match=r"x: .*null"):
+        passed(cluster, "SELECT 1 AS id, x FROM events", "protobuf", [None], "BACKWARD", schema)

@@ -1,0 +1,51 @@
+//! The parts of a pipeline's result that have had no value, and so have the type null.
+//!
+//! Such a part is written as null if the schema has its field. A new field has the type null if a later version can widen
+//! that. Otherwise a whole column gets no field until its first value, if one can be added then, and any other part gets text.
+
+use arrow_schema::Field;
+use strandline_columns::types::children;
+use strandline_registry::SchemaType;
+use strandline_registry::client::RegistryClient;
+
+use crate::avro::recipe::record_name;
+use crate::catalog::Form;
+use crate::given::{is_result, set_null_as_text};
+use crate::{Error, fixes_types};
+
+/// Returns the columns that are written, each with its index, and marks those whose new fields have text for null.
+///
+/// # Errors
+/// The registry does not answer.
+pub async fn written_columns(
+    registry: &RegistryClient,
+    (topic, kind): (&str, SchemaType),
+    mut columns: Vec<(usize, Field)>,
+) -> Result<Vec<(usize, Field)>, Error> {
+    let settings = registry.settings();
+    if !columns.iter().any(|(_, it)| is_result(it) && has_null(it))
+        || kind != SchemaType::Protobuf && settings.registers && !fixes_types(registry, topic).await
+    {
+        return Ok(columns);
+    }
+    columns.iter_mut().for_each(|(_, it)| set_null_as_text(it));
+    // The fields of Protobuf depend on the message, which its recipe chooses.
+    if kind == SchemaType::Protobuf || columns.iter().all(|(_, it)| is_untyped(it)) {
+        return Ok(columns);
+    }
+    let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;
+    if latest.is_some() || kind == SchemaType::Avro {
+        let known = latest.and_then(|it| crate::columns::columns(&it.parsed, &[], Form::Value)).unwrap_or_default();
+        columns.retain(|(_, it)| !is_untyped(it) || known.find(it.name()).is_some());
+    }
+    Ok(columns)
+}
+
+/// Returns whether a whole column of a result has had no value.
+pub(crate) fn is_untyped(column: &Field) -> bool {
+    is_result(column) && column.data_type().is_null()
+}
+
+fn has_null(field: &Field) -> bool {
+    field.data_type().is_null() || children(field.data_type()).iter().any(|child| has_null(child))
+}
