@@ -94,6 +94,25 @@ def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
     return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
 
 
+def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
+    """Return the fields whose join `both` has text for other values: by their types, or by the marks of a scan."""
+    texts = {path for path, kind in leaf_types(both).items() if is_text(kind)}
+    typed = [
+        path
+        for fields in (known or both, found)
+        for path, kind in leaf_types(fields).items()
+        if not is_text(kind) and not pa.types.is_null(kind)
+    ]
+    names = {path[0] for path in typed if any(path[: end + 1] in texts for end in range(len(path)))}
+    return names | {it.name for it in found if _has_json(it.metadata or {})} & {path[0] for path in texts}
+
+
+def _has_json(marks: dict[bytes, bytes]) -> bool:
+    """Read the marks that `src/codecs/json_schema/marks.rs` sets."""
+    is_untyped = marks.get(b"strandline.json") in (b"untyped", b"inferred")
+    return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
+
+
 def with_floats(fields: pa.Schema, chosen: Collection[Path]) -> pa.Schema:
     """Return the fields with float64 at these paths."""
 

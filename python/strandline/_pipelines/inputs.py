@@ -23,6 +23,7 @@ from strandline._pipelines.fields import (
     leaf_types,
     leaves,
     moved_branches,
+    of_several_types,
     paths,
     with_floats,
 )
@@ -121,6 +122,7 @@ class Reader:
         self._wanted = None if chosen is None else {main, *self._named}
         self._has_searched = self._is_full = False
         self._rounded: set[Path] = set()
+        self._mixed: set[str] = set()
         # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
@@ -255,6 +257,7 @@ class Reader:
             kept += [pa.field(it, pa.null()) for it in keys if it not in (*OF_RECORDS, *found.names) and "." not in it]
             # A text takes any value, and shows that the values have fields.
             found = pa.schema(kept or [found.field(0).with_type(pa.string())])
+        known = self.fields
         if self.fields is None or self._fixed is None:
             self.fields = self._fixed = found
         else:
@@ -268,7 +271,15 @@ class Reader:
             if changed := [it.name for it in fields if it not in list(self.fields)]:
                 LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields
+        self._warn_of_texts(of_several_types(known, found, self.fields))
         self._empty = None
+
+    def _warn_of_texts(self, names: set[str]) -> None:
+        for name in sorted(names - self._mixed):
+            found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
+            quotes = "" if self.options["value"] == "json" else ', in which a string such as "5" may keep its quotes'
+            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
+        self._mixed |= names
 
     def _leave_out(self, reason: str) -> None:
         if not self._is_full:
@@ -366,7 +377,9 @@ class Reader:
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
         own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
+        scanned = table.schema
         table = concat([table.select(own).slice(0, 0), known.empty_table(), table])
+        self._warn_of_texts(of_several_types(known, scanned, table.schema))
         unprefixed = {f"value.{name}": name for name in OF_RECORDS}
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
         if fields and pa.schema(fields) != self.fields:

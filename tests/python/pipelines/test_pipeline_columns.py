@@ -292,3 +292,21 @@ def test_no_zero_replaces_the_nulls_of_a_result(cluster: sl.Cluster) -> None:
     schema = 'syntax = "proto3"; message Order { int32 id = 1; double x = 2; }'
     with pytest.raises(sl.PipelineError, match=r"x: .*null"):
         passed(cluster, "SELECT 1 AS id, x FROM events", "protobuf", [None], "BACKWARD", schema)
+
+
+@pytest.mark.parametrize(
+    ("form", "cells"),
+    [("json", [None, 9, "9"]), ("json", [None, {"a": 1}, 5]), ("json-schema", [{"zip": "10115"}, {"zip": 10116}])],
+    ids=str,
+)
+def test_a_column_that_becomes_text_is_reported(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, form: str, cells: list[object]
+) -> None:
+    inputs = {"events": sl.rows("in", value_format="json" if form == "json" else "schema")}
+    for cell in cells:
+        assert "several types" not in caplog.text
+        with cluster.producer() as producer:
+            producer.send_table("in", [{"x": cell, "name": "a"}], value_format=form)
+        pipeline(cluster, "SELECT x FROM events", inputs=inputs, window=None).run(until="end")
+    assert caplog.text.count("several types") == 1
+    assert "x of in can have several types" in caplog.text
