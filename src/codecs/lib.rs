@@ -11,6 +11,7 @@
 //! | `logical`, `texts`, `json_text` | dates, times and decimals; values as JSON |
 //! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
 //! | [`given`], `write_cells` | the columns of a frame that is sent, and their cells as the types of fields |
+//! | `results` | the columns of a pipeline that have had no value |
 
 pub mod alone;
 mod avro;

@@ -16,8 +16,10 @@
 | `duck` | checks the types that go into DuckDB and come out of it |
 | `query` | calls the user's SQL or function |
 | `checks` | checks that slices do not change the result of a query |
-| `inputs` | reads topics and their watermarks by offsets, and keeps tables |
+| `inputs` | reads topics and their watermarks by offsets |
+| `tables` | keeps the last row of each key |
 | `starts` | decides whether a state is continued, and where a first run or a preview begins |
+| `outputs` | marks the columns of a result for the schema of its topic |
 | `store` | writes output, rejected rows, watermarks and the state in one transaction |
 | `topics` | tries the permissions and configs of the topics |
 | `steps` | reads, closes windows, calls the query and commits |

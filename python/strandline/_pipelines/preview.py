@@ -15,10 +15,8 @@ from strandline._pipelines.checks import Tables, dependence, slices
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
 from strandline._pipelines.fields import column_names, concat
 from strandline._pipelines.inputs import (
-    KeptTable,
     Reader,
     by_partition,
-    last_of_each_key,
     search_all,
     watermark_readers,
 )
@@ -28,6 +26,7 @@ from strandline._pipelines.query import mistakes, to_table
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import last_state
+from strandline._pipelines.tables import KeptTable, last_of_each_key
 from strandline._pipelines.times import is_text, parse_times
 from strandline._pipelines.windows import Start, Windows
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError

@@ -13,13 +13,14 @@ from strandline import errors
 from strandline._pipelines import topics
 from strandline._pipelines.checks import Trial
 from strandline._pipelines.idle import Idleness, fed_lanes
-from strandline._pipelines.inputs import KeptTable, Reader, by_partition, search_all, watermark_readers
+from strandline._pipelines.inputs import Reader, by_partition, search_all, watermark_readers
 from strandline._pipelines.lanes import LATE, NEVER
 from strandline._pipelines.merge import Merge
 from strandline._pipelines.query import NO_TOPIC, mistakes
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import rejections
+from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.watermarks import Mark
 from strandline._pipelines.windows import Call, Windows
 from strandline.scan import Committed

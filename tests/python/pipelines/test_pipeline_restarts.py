@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline._pipelines.fields import concat
-from strandline._pipelines.inputs import KeptTable
+from strandline._pipelines.tables import KeptTable
 from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
 
