@@ -137,8 +137,9 @@ pub(crate) fn is_nan(column: &ArrayRef, row: usize) -> bool {
 #[derive(Debug)]
 pub(crate) enum Entries {
     Map,
-    /// The fields of a struct, with a column of their names.
-    Struct(ArrayRef),
+    /// The fields of a struct, with a column of their names, and whether its cells were dicts. Any other struct has null
+    /// for the names that only other rows have, so its nulls are no entries.
+    Struct(ArrayRef, bool),
     /// Lists of structs with `key` and `value`, as polars has maps.
     Structs,
     /// Lists of pairs, as pandas has maps.
@@ -147,12 +148,12 @@ pub(crate) enum Entries {
 
 impl Entries {
     /// Returns how a column has them, and the types of their values: one for each field of a struct, and otherwise one.
-    pub(crate) fn of(kind: &DataType) -> Option<(Entries, Vec<DataType>)> {
+    pub(crate) fn of(kind: &DataType, has_objects: bool) -> Option<(Entries, Vec<DataType>)> {
         let (entries, value) = match (kind, item_of(kind).map(|item| item.data_type())) {
             (DataType::Struct(fields), _) => {
                 let names = LargeStringArray::from_iter_values(fields.iter().map(|field| field.name()));
                 return Some((
-                    Entries::Struct(Arc::new(names)),
+                    Entries::Struct(Arc::new(names), has_objects),
                     fields.iter().map(|it| it.data_type().clone()).collect(),
                 ));
             }
@@ -169,8 +170,9 @@ impl Entries {
     /// Returns the entries of a cell: the key, the index of the value's type, and the value.
     pub(crate) fn get<'a>(&'a self, (column, row): At<'a>) -> Result<Vec<(At<'a>, usize, At<'a>)>, String> {
         let (pairs, range) = match self {
-            Entries::Struct(names) => {
-                let values = column.as_struct().columns().iter().enumerate().filter(|(_, it)| !is_absent(it, row));
+            Entries::Struct(names, has_objects) => {
+                let is_missing = if *has_objects { is_absent } else { is_null };
+                let values = column.as_struct().columns().iter().enumerate().filter(|(_, it)| !is_missing(it, row));
                 return Ok(values.map(|(at, values)| ((names, at), at, (values, row))).collect());
             }
             Entries::Map => {

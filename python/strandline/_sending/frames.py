@@ -106,6 +106,8 @@ class _Columns:
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     column = single(cells, True)
+                    if not self.is_json and column.type.num_fields:
+                        self.notes.setdefault(name, "objects")
                     return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
         elif self.value_format != "json":
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):

@@ -12,7 +12,8 @@ use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
 use crate::avro::write::Write;
 use crate::given::{
-    NAN, has_fractions, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_part, written_as,
+    NAN, has_fractions, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, may_be_text, merged, merged_part,
+    written_as,
 };
 use crate::logical::Logical;
 use crate::texts::nanos;
@@ -48,12 +49,21 @@ pub(crate) struct Compiler<'a> {
     converts_zones: bool,
     /// Whether the column of the current field has fractions, so that it fits no integers.
     has_fractions: bool,
+    /// Whether the current column of the frame was made of Python's objects.
+    has_objects: bool,
     pub(crate) changes: Vec<Change>,
 }
 
 impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a AvroSchema, converts_decimals: bool) -> Compiler<'a> {
-        Compiler { schema, converts_decimals, converts_zones: false, has_fractions: false, changes: Vec::new() }
+        Compiler {
+            schema,
+            converts_decimals,
+            converts_zones: false,
+            has_fractions: false,
+            has_objects: false,
+            changes: Vec::new(),
+        }
     }
 
     /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
@@ -116,7 +126,7 @@ impl<'a> Compiler<'a> {
                 Write::Array(Box::new(self.inner(*items, item.data_type(), written_as(item, &all))?))
             }
             (Kind::Map(values), ..) => {
-                let (entries, kinds) = Entries::of(&column).ok_or_else(misfit)?;
+                let (entries, kinds) = Entries::of(&column, self.has_objects).ok_or_else(misfit)?;
                 let writes = kinds.iter().map(|kind| self.inner(*values, kind, &merged(kind)));
                 Write::Map(entries, writes.collect::<Result<_, _>>()?)
             }
@@ -289,9 +299,10 @@ impl<'a> Compiler<'a> {
             let is_text =
                 branches(schema, field.schema).any(|it| matches!(schema.kind(it), Kind::String | Kind::Bytes));
             let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
-            self.has_fractions = has_fractions(column);
+            let is_in_objects = self.has_objects;
+            (self.has_fractions, self.has_objects) = (has_fractions(column), is_in_objects || has_objects(column));
             let mut write = self.inner(field.schema, column.data_type(), written_as(column, &all));
-            self.has_fractions = false;
+            (self.has_fractions, self.has_objects) = (false, is_in_objects);
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);

@@ -27,7 +27,7 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::given::{
-    NAN, for_new_field, has_mixed_numbers, has_nan_as_null, is_empty, may_be_text, merged, merged_field,
+    NAN, for_new_field, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, may_be_text, merged, merged_field,
     merged_for_field, merged_part, written_as,
 };
 use crate::protobuf::evolve::{extended, named};
@@ -71,7 +71,7 @@ impl ProtobufRecipe {
         let named = named(&needed);
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
-            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()))
+            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), false)
         };
         let recipe = |id, path: &[usize], fields| {
             let mut prefix = Vec::new();
@@ -149,6 +149,7 @@ fn compile_message(
     message: &Message,
     columns: &Fields,
     all: &DataType,
+    is_in_objects: bool,
 ) -> Result<Vec<Put>, String> {
     let is_required = |field: &protobuf::Field| {
         field.label == Some(Label::Required)
@@ -172,7 +173,7 @@ fn compile_message(
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
         let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
-        let place = Place { schema, scope, field, is_optional };
+        let place = Place { schema, scope, field, is_optional, has_objects: is_in_objects || has_objects(column) };
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
             _ if is_empty(column) && !is_plain => Write::Nothing,
@@ -196,6 +197,8 @@ struct Place<'a> {
     field: &'a protobuf::Field,
     /// Whether it has one value, which may be null.
     is_optional: bool,
+    /// Whether its column of the frame was made of Python's objects.
+    has_objects: bool,
 }
 
 impl Place<'_> {
@@ -236,7 +239,7 @@ impl Place<'_> {
                 })
             }
             (FieldType::Map(key, value), _) => {
-                let Some((entries, kinds)) = Entries::of(&column) else { return Ok(None) };
+                let Some((entries, kinds)) = Entries::of(&column, self.has_objects) else { return Ok(None) };
                 let writes = kinds.iter().map(|kind| self.compile(value, false, kind, &merged(kind)));
                 writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
             }
@@ -281,7 +284,7 @@ impl Place<'_> {
                 (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then_some(Write::Wrapper(scalar)),
                 (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(is_group)),
                 (None, Struct(fields)) => {
-                    let puts = compile_message(schema, name, message, fields, all)?;
+                    let puts = compile_message(schema, name, message, fields, all, self.has_objects)?;
                     Some(if is_group { Write::Group(puts) } else { Write::Message(puts) })
                 }
                 _ => None,

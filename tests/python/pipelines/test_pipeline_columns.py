@@ -310,3 +310,23 @@ def test_a_column_that_becomes_text_is_reported(
         pipeline(cluster, "SELECT x FROM events", inputs=inputs, window=None).run(until="end")
     assert caplog.text.count("several types") == 1
     assert "x of in can have several types" in caplog.text
+
+
+MAPS = {
+    "avro": record("Row", x={"type": "map", "values": ["null", "long"]}),
+    "protobuf": 'syntax = "proto3"; message Row { map<string, int64> x = 1; }',
+}
+
+
+@pytest.mark.parametrize("form", MAPS)
+@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars])
+def test_a_map_gets_no_keys_of_earlier_rows(cluster: sl.Cluster, query: Any, form: str) -> None:
+    cells = [{"a": 1}, {"b": 2}, {}]
+    assert [dict(row["x"]) for row in passed(cluster, query, form, cells, "FULL", MAPS[form]).rows()] == cells
+
+
+def test_the_dicts_of_a_function_keep_their_nulls_in_a_map(cluster: sl.Cluster) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return pd.DataFrame({"x": [{"a": 1, "b": None}] * len(events)})
+
+    assert passed(cluster, query, "avro", [1], "FULL", MAPS["avro"]).rows() == [{"x": [("a", 1), ("b", None)]}]

@@ -20,6 +20,7 @@ import fastavro
 import numpy as np
 import pandas as pd
 import polars as pl
+import pyarrow as pa
 import pytest
 from google.protobuf import json_format
 
@@ -117,6 +118,28 @@ def test_such_dicts_go_to_the_record_or_map_that_they_fit(topic: Subject) -> Non
     own = itertools.cycle([{"item": 1}, {"why": "late"}])
     rows = [{"event": cell | next(own), "labels": cell} for cell in random_rows(0, FEATURES, 300)]
     assert (sent(topic, "avro", rows), topic.latest()["version"]) == ([avro(schema, row) for row in rows], 1)
+
+
+@pytest.mark.parametrize("values", ["long", ["null", "long"], "int64"], ids=str)
+def test_a_map_gets_no_keys_of_other_rows(topic: Subject, values: Any) -> None:
+    form, labels = "protobuf" if values == "int64" else "avro", {"type": "map", "values": values}
+    messages = """syntax = "proto3"; message Row { map<string, int64> own = 1; repeated Item items = 2; }
+        message Item { map<string, int64> inner = 1; }"""
+    schema = record("Row", own=labels, items={"type": "array", "items": record("Item", inner=labels)})
+    topic.register(schema if form == "avro" else messages, form.upper())
+    rows = [{"own": cell, "items": [{"inner": cell}]} for cell in ({"a": 1}, {"b": 0}, {}, {"a": 2, "b": 3})]
+    table = pa.Table.from_pylist(rows)
+    holders = [table, pl.from_arrow(table), duckdb.from_arrow(table), table.to_pandas(types_mapper=pd.ArrowDtype)]
+    alone = sent(topic, form, *([row] for row in rows))
+    assert sent(topic, form, *holders) == alone * 5
+
+
+def test_a_dict_keeps_its_nulls_in_a_map_beside_a_struct(topic: Subject) -> None:
+    inner = record("Inner", labels={"type": "map", "values": ["null", "long"]})
+    topic.register(schema := record("Row", objects=inner, structs="Inner"))
+    cell = {"labels": {"a": 1, "b": None}}
+    frame = pd.DataFrame({"objects": [cell], "structs": pd.arrays.ArrowExtensionArray(pa.array([cell]))})
+    assert sent(topic, "avro", frame) == [avro(schema, {"objects": cell, "structs": {"labels": {"a": 1}}})]
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
