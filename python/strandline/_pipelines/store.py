@@ -270,7 +270,7 @@ class Store:
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
-            # The other rows of a batch fail with the one that was refused.
+            # The other rows of a batch or a transaction fail with the one that was refused.
             row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
             if error.retriable or isinstance(error, OF_PRODUCER):
                 raise error

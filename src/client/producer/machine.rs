@@ -108,7 +108,7 @@ impl Machine {
         // The transaction cannot end meanwhile, so no batch of the next one fails.
         transactions.pass(|transaction| {
             if let Some(error) = transaction.failure() {
-                partitions.fail_waiting(error, transaction.keeps_sent());
+                partitions.fail_waiting(&error, transaction.keeps_sent());
             }
             partitions.set_identity(transaction.identity());
         });

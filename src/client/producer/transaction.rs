@@ -109,6 +109,8 @@ struct Current {
     is_examined: bool,
     /// Why it can only be aborted.
     failure: Option<ClientError>,
+    /// Whether that is the error of a record.
+    is_failed_by_record: bool,
     /// Whether the coordinator has aborted it, because it was open for too long.
     is_late: bool,
 }
@@ -211,8 +213,9 @@ impl Transaction {
     }
 
     /// Returns why the waiting batches of the transaction must fail, if they must.
-    pub(crate) fn failure(&self) -> Option<&ClientError> {
-        self.fatal.as_ref().or(self.current.failure.as_ref())
+    pub(crate) fn failure(&self) -> Option<ClientError> {
+        let of_record = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
+        self.fatal.clone().or(of_record.map(answers::for_other_records)).or_else(|| self.current.failure.clone())
     }
 
     /// Returns whether batches that were sent are still repeated after a failure, until it is known what became of them.
@@ -223,7 +226,7 @@ impl Transaction {
 
     /// Returns why no record is accepted.
     pub(crate) fn refusal(&self) -> ClientError {
-        self.failure().cloned().unwrap_or_else(|| {
+        self.failure().unwrap_or_else(|| {
             ClientError::invalid("no transaction is open: with a transactional.id, records are sent in a transaction")
         })
     }
@@ -353,6 +356,7 @@ impl Transaction {
         let error = self.explained(error, now);
         if matches!(self.phase, Phase::Open) {
             self.current.has_strays |= was_sent;
+            self.current.is_failed_by_record |= self.current.failure.is_none();
             self.fail(error.clone());
         }
         error

@@ -118,6 +118,16 @@ def test_a_table_is_one_transaction(cluster: sl.Cluster) -> None:
     assert cluster.topic("tables").scan().count() == 1001
 
 
+@pytest.mark.parametrize("bad", [{"value": "x" * 2000}, {"partition": 7}], ids=["large", "invalid"])
+def test_only_the_bad_row_of_a_transaction_is_blamed(cluster: sl.Cluster, bad: dict[str, Any]) -> None:
+    good = {"value": "small", "partition": 0}
+    with cluster.producer(transactional_id="blame", max_request_size=1000) as producer:
+        with pytest.raises(errors.TransactionAbortableError), producer.transaction():
+            failed = producer.send_table("blame", [good, good | bad, good], value="value", partition="partition").failed
+        assert [row for row, error in failed if "another record" not in str(error)] == [1]
+        assert type(failed[-1][1]) is type(dict(failed)[1])
+
+
 def test_asyncio(cluster: sl.Cluster) -> None:
     async def main() -> tuple[int, dict[Any, Any]]:
         async with cluster.async_producer(transactional_id="async") as producer:

@@ -289,3 +289,13 @@ fn is_forgotten(error: &ClientError) -> bool {
 fn has_ended(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::INVALID_TXN_STATE) || is_forgotten(error)
 }
+
+/// Returns the error of the other records of a failed transaction. If one record was at fault, it says that they were not.
+pub(super) fn for_other_records(mut error: ClientError) -> ClientError {
+    if let ClientError::Invalid(text) | ClientError::Kafka { code: ErrorCode::MESSAGE_TOO_LARGE, context: text, .. } =
+        &mut error
+    {
+        *text = format!("another record of the transaction was refused: {text}").into();
+    }
+    error
+}
