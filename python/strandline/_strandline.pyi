@@ -4720,6 +4720,8 @@ class NativeScan:
         """
     def estimated_size(self) -> int:
         """Return about how many bytes of the log it has."""
+    def infer_keeping(self, kept: Any) -> bytes:
+        """Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay."""
     def widened(self) -> NativeScan:
         """Return the same scan with column types that fit every value; this reads all records."""
     def count(self) -> int:

@@ -62,7 +62,8 @@ def rows(
         Margins: each call also gets the rows of this long before and after its windows.
     **options
         `partitions`, `columns`, `key_format`, `value_format` ("json" by default), `schema` and `errors`, as in
-        `Topic.scan`. With ``errors="reject"`` a record that cannot be decoded is a rejected row.
+        `Topic.scan`, but `columns` names each field. With ``errors="reject"`` a record that cannot be decoded is a
+        rejected row.
     """
     topic = convert.topic("topic", topic)
     return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options))

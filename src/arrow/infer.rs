@@ -30,13 +30,13 @@ impl Scan {
     /// fields; and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json(&self, rows: usize) -> Result<Schema, ScanError> {
         let own = self.samples(rows as u64);
-        let schema = self.infer(&own, &[], if rows == usize::MAX { 0 } else { self.offsets() })?;
+        let schema = self.infer(&own, Inference::default(), if rows == usize::MAX { 0 } else { self.offsets() })?;
         if !schema.fields().is_empty() {
             return Ok(schema);
         }
         let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
         let all = Scan::new(self.source.clone(), options)?.samples(rows.min(INFERRED_FROM) as u64);
-        let schema = self.infer(&all, &[], 0)?;
+        let schema = self.infer(&all, Inference::default(), 0)?;
         if schema.fields().is_empty() {
             own.iter().chain(&all).try_for_each(Scan::check_json)?;
         }
@@ -78,6 +78,17 @@ impl Scan {
         self.widened_value()
     }
 
+    /// Infers the schema of all JSON values, in which the lists and objects of `kept` [stay](Inference::keep).
+    ///
+    /// # Errors
+    /// The errors of [`Scan::infer_json`].
+    pub fn infer_keeping(&self, kept: &Fields) -> Result<Schema, ScanError> {
+        let known = self.shape.json.iter().flat_map(|json| json.fields());
+        let mut inference = Inference::new(known.map(|field| field.name().as_str()));
+        inference.keep(kept);
+        self.infer(std::slice::from_ref(self), inference, 0)
+    }
+
     fn widened_value(&self) -> Result<Scan, ScanError> {
         let known = self.shape.json.as_ref().map_or(&[][..], |json| json.fields());
         let names: Vec<&str> = known.iter().map(|field| field.name().as_str()).collect();
@@ -94,7 +105,7 @@ impl Scan {
                 let fields: Vec<FieldRef> = old.chain(new).cloned().collect();
                 Schema::new(fields)
             }
-            None => self.infer(std::slice::from_ref(self), &names, 0)?,
+            None => self.infer(std::slice::from_ref(self), Inference::new(names.into_iter()), 0)?,
         };
         self.with_shape(self.shape.widened(json))
     }
@@ -120,10 +131,8 @@ impl Scan {
         filled.iter().flat_map(of_range).collect()
     }
 
-    /// Infers the schema of the JSON values of these scans; fields with these names come first. If the scans are a sample,
-    /// `rows` is the size of the whole table.
-    fn infer(&self, scans: &[Scan], names: &[&str], rows: u64) -> Result<Schema, ScanError> {
-        let mut inference = Inference::new(names.iter().copied());
+    /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
+    fn infer(&self, scans: &[Scan], mut inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         for scan in scans {
             let mut reader = scan.with_shape(Shape::of(&[Column::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {

@@ -54,6 +54,8 @@ pub struct Inference {
 struct Kind {
     /// The join of their types; [`Type::Json`] after a conflict.
     own: Type,
+    /// Whether it stays a list or an object: see [`Inference::keep`].
+    is_kept: bool,
     has_negative: bool,
     has_string: bool,
     /// Whether an integer was written as `2.0` or `1e3`, as most programs write doubles.
@@ -85,6 +87,12 @@ impl Inference {
             new.root.index(name, 0);
         }
         new
+    }
+
+    /// Keeps the lists and objects of these fields, for a reader that cannot change them to text. Values of another kind
+    /// do not count there, and no such object is a map.
+    pub fn keep(&mut self, fields: &Fields) {
+        self.root.keep(&DataType::Struct(fields.clone()));
     }
 
     /// Adds the value of a record.
@@ -135,10 +143,28 @@ impl Kind {
         })
     }
 
+    fn keep(&mut self, kind: &DataType) {
+        match kind {
+            DataType::List(item) => {
+                (self.own, self.is_kept) = (Type::List, true);
+                self.item.get_or_insert_default().keep(item.data_type());
+            }
+            DataType::Struct(fields) => {
+                (self.own, self.is_kept) = (Type::Object, true);
+                for field in fields {
+                    let index = self.index(field.name(), 0);
+                    self.fields[index].kind.keep(field.data_type());
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Adds a value that is within `level` lists and objects.
     fn see(&mut self, value: &[u8], level: usize) {
         let mut own = Type::of(value).unwrap_or(Type::Json);
         match own {
+            _ if self.is_kept && own != self.own => return,
             // A text that is not UTF-8 says nothing about the other values.
             Type::Text if self.own != Type::Text && is_unreadable(value) => return,
             Type::List | Type::Object if level >= MAX_LEVELS => own = Type::Text,
@@ -189,7 +215,7 @@ impl Kind {
             item.find_maps(self.items, most);
         }
         let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, most)).sum();
-        if self.has_too_many_names() || width.saturating_mul(rows) > most {
+        if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > most) {
             (self.own, self.fields) = (Type::Json, Vec::new());
         }
         if self.own == Type::Object { width.max(1) } else { 1 }

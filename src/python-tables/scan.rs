@@ -509,6 +509,13 @@ impl NativeScan {
         Ok(self.with(widened.map_err(errors::scan)?))
     }
 
+    /// Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay.
+    fn infer_keeping(&self, py: Python<'_>, kept: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        let (scan, kept) = (self.scan.get()?.clone(), parse_schema(kept)?);
+        let found = runtime::join(py, &mut runtime::apart(move || scan.infer_keeping(kept.fields()))?)?;
+        found.and_then(|it| pickling::schema_bytes(&it).map_err(ScanError::Arrow)).map_err(errors::scan)
+    }
+
     /// Return the same scan with at most this many rows.
     fn limit(&self, rows: u64) -> PyResult<NativeScan> {
         Ok(self.with(self.scan.get()?.with_limit(rows)))

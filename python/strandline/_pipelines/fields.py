@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 # The names of the fields that lead to a value within objects and lists.
 Path = tuple[str, ...]
+# The most fields that are added to those of the first sample, in one column and in all. Maps have names without end.
+MAX_ADDED, MAX_ADDED_IN_ALL = 1000, 3000
 _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
 
 
@@ -76,6 +78,21 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
         schemas = [pa.schema({"": kind}) for kind in (known, found)]
         return pa.unify_schemas(schemas, promote_options="permissive").field(0).type
     return pa.string()
+
+
+def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
+    """Return the `joined` columns within the limits for new fields, and why any fields are left out."""
+    first = {it.name: len([*paths([it])]) for it in fixed}
+
+    def added(column: pa.Field) -> int:
+        return len([*paths([column])]) - first.get(column.name, 0)
+
+    both, without = joined(known, found, fixed), joined(known, found, fixed, grows=False)
+    full = {old.name: old for old, new in zip(without, both, strict=False) if old != new and added(new) > MAX_ADDED}
+    both = pa.struct([full.get(it.name, it) for it in both])
+    if sum(map(added, both)) > MAX_ADDED_IN_ALL:
+        return without, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
+    return both, [f"{name} has more than {MAX_ADDED} new fields" for name in full]
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:

@@ -18,12 +18,11 @@ from strandline._pipelines.fields import (
     column_names,
     concat,
     conformed,
-    joined,
+    grown,
     leaf_types,
     leaves,
     moved_branches,
     of_several_types,
-    paths,
     with_floats,
 )
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
@@ -41,8 +40,6 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 Ranges = dict[int, tuple[int, int]]
-# The most fields that are added to those of the first records. Objects that are used as maps have names without end.
-MAX_ADDED = 1000
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
 # A float64 holds every integer up to this one.
@@ -119,7 +116,8 @@ class Reader:
         # The columns that the input names, and whether it needs no others.
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
         self._wanted = None if chosen is None else {main, *self._named}
-        self._has_searched = self._is_full = False
+        self._has_searched = False
+        self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
         self._mixed: set[str] = set()
         # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
@@ -195,7 +193,7 @@ class Reader:
     def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
         """Continue the fields with those of all records of a scan, which reads these offsets or the whole topic."""
         try:
-            found = _inferred(scan.widened())
+            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
             self._take_fractions(found, ranges)
             self._continue_with(found)
             self._warn_of_rounding(found)
@@ -260,11 +258,9 @@ class Reader:
         if self.fields is None or self._fixed is None:
             self.fields = self._fixed = found
         else:
-            kinds = [pa.struct(it) for it in (self.fields, found, self._fixed)]
-            both = joined(kinds[0], kinds[1], kinds[2])
-            if len([*paths(both)]) > len([*paths(self._fixed)]) + MAX_ADDED:
-                both = joined(kinds[0], kinds[1], kinds[2], grows=False)
-                self._leave_out(f"its values have more than {MAX_ADDED} new fields: give the input a schema")
+            both, reasons = grown(*map(pa.struct, (self.fields, found, self._fixed)))
+            for reason in reasons:
+                self._leave_out(f"{reason}: give the input a schema")
             # A scan of JSON has no decimals, which are the join of int64 and uint64.
             fields = pa.schema(as_text(both, pa.types.is_decimal))
             if changed := [it.name for it in fields if it not in list(self.fields)]:
@@ -281,9 +277,9 @@ class Reader:
         self._mixed |= names
 
     def _leave_out(self, reason: str) -> None:
-        if not self._is_full:
+        if reason not in self._left_out:
             LOG.warning("pipeline %r leaves out new fields of %s, because %s", self.spec.name, self.input.topic, reason)
-        self._is_full = True
+        self._left_out.add(reason)
 
     def empty(self) -> pa.Table:
         """Return the columns of the input, without rows."""
