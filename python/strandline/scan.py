@@ -254,13 +254,14 @@ class Scan:
         [('AA', 1), ('UA', 2)]
         """
         module = needs("duckdb", "Scan.to_duckdb")
-        first = {name.lower(): name for name in reversed(self.columns)}
-        if hidden := [name for name in self.columns if first[name.lower()] != name]:
+        dataset = self.dataset()
+        from strandline._scans.arrays import alike_names
+
+        if alike := next(alike_names(dataset.schema), None):
             warnings.warn(
-                f"DuckDB ignores case, so {hidden[0]} means the column {first[hidden[0].lower()]}: rename or drop one",
-                stacklevel=2,
+                f"DuckDB ignores case, so {alike[1]} means the column {alike[0]}: rename or drop one", stacklevel=2
             )
-        relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(self.dataset())
+        relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
         return relation
 
     def to_dask(self, npartitions: int | None = None) -> dask.dataframe.DataFrame:

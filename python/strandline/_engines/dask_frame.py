@@ -18,7 +18,7 @@ import pyarrow as pa
 from dask.dataframe.dispatch import from_pyarrow_table_dispatch, to_pyarrow_table_dispatch
 
 from strandline._scans.arrays import replaced, without_views
-from strandline._scans.for_pandas import to_frame
+from strandline._scans.for_pandas import to_frame, with_exact_cells
 
 if TYPE_CHECKING:
     from strandline.scan import Scan
@@ -44,7 +44,8 @@ def _read(part: Scan, columns: list[str] | None = None) -> pd.DataFrame:
 def _frame(table: pa.Table) -> pd.DataFrame:
     """Convert a table. Dask cannot sort Arrow's dictionaries, and cannot use its timestamps as an index."""
     table = replaced(without_views(table), pa.types.is_dictionary, lambda array: array.dictionary_decode())
-    return to_frame(table, types_mapper=lambda kind: None if pa.types.is_timestamp(kind) else pd.ArrowDtype(kind))
+    frame = to_frame(table, types_mapper=lambda kind: None if pa.types.is_timestamp(kind) else pd.ArrowDtype(kind))
+    return with_exact_cells(frame)
 
 
 @cache

@@ -9,28 +9,26 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
+from strandline._scans.arrays import alike_names
 from strandline._sending import duck
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def for_sql(name: str, table: pa.Table) -> pa.Table:
-    """Return an input whose names differ in more than case, which DuckDB ignores. A field hides a record's column."""
+def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table:
+    """Return an input in which DuckDB confuses no names of the columns that it may `read`; `None` means all.
+
+    A field hides a record's column whose name differs only in case.
+    """
     names = Counter(column.lower() for column in table.column_names)
     table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in OF_RECORDS])
-    _check_names(name, list(table.schema), "")
+    # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
+    fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
+    for first, other in alike_names(fields):
+        advice = "rename one with columns=" if other in table.column_names else "leave one out with schema="
+        raise PipelineError(f"input {name!r} has the columns {first} and {other}, which are one name in SQL: {advice}")
     return table
-
-
-def _check_names(name: str, fields: list[pa.Field], path: str) -> None:
-    seen: dict[str, str] = {}
-    for it in fields:
-        if (first := seen.setdefault(it.name.lower(), it.name)) != it.name:
-            sentence = f"input {name!r} has the columns {path}{first} and {path}{it.name}, which are one name in SQL"
-            advice = "leave one out with schema=" if path else "rename one with columns="
-            raise PipelineError(f"{sentence}: {advice}")
-        _check_names(name, [it.type.field(at) for at in range(it.type.num_fields)], f"{path}{it.name}.")
 
 
 def _leaves(cells: pa.Array) -> Iterator[pa.Array]:

@@ -44,7 +44,7 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         from strandline._scans import for_pandas
 
         # Otherwise one null would change the type of a column, in some calls only.
-        return for_pandas.to_frame(table, types_mapper=for_pandas.stable_type)
+        return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
     for at, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))
@@ -284,7 +284,7 @@ class Query:
 
     def _select(self, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
-            self._connection.register(name, for_sql(name, table))
+            self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         return of_relation(result, self.spec.value_format == "protobuf")

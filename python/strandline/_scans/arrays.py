@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Iterator
 
 _WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
 
@@ -46,6 +46,15 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
             column = pa.chunked_array([*map(within, data[at].chunks or [pa.nulls(0, field.type)])])
             data = data.set_column(at, field.with_type(column.type), column)
     return data
+
+
+def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the paths of each two fields whose names differ only in case, which DuckDB ignores."""
+    seen: dict[str, str] = {}
+    for it in fields:
+        if (first := seen.setdefault(it.name.lower(), it.name)) != it.name:
+            yield path + first, path + it.name
+        yield from alike_names(map(it.type.field, range(it.type.num_fields)), f"{path}{it.name}.")
 
 
 def is_view(kind: pa.DataType) -> bool:

@@ -47,6 +47,29 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     return pd.DataFrame(columns, index=frame.index, copy=True)
 
 
+class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # pandas brings no types
+    """Gives `apply` and `map` the nested integers beside nulls as they are. Its base class makes floats of them."""
+
+    def to_numpy(self, *arguments: Any, **options: Any) -> Any:
+        cells, column = super().to_numpy(*arguments, **options), self.__arrow_array__()
+        if cells.dtype == object and _has_inner_integers(column.type):
+            cells, is_valid = cells.copy(), ~self.isna()
+            cells[is_valid] = column.to_pandas(integer_object_nulls=True).to_numpy()[is_valid]
+        return cells
+
+
+def _has_inner_integers(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_nested(kind)) and has(kind, pa.types.is_integer)
+
+
+def with_exact_cells(frame: pd.DataFrame) -> pd.DataFrame:
+    """Give the nested columns that have Arrow's types an `_ExactArray`, and return the frame."""
+    for name, dtype in frame.dtypes.items():
+        if isinstance(dtype, pd.ArrowDtype) and _has_inner_integers(dtype.pyarrow_dtype):
+            frame[name] = _ExactArray(pa.array(frame[name].array))
+    return frame
+
+
 def _is_list_of_numbers(kind: pa.DataType) -> bool:
     return bool(kind.num_fields == 1 and hasattr(kind, "value_type") and pa.types.is_primitive(kind.value_type))
 

@@ -235,6 +235,12 @@ def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.
     assert frame["own"][0].tolist() == frame["model"][0]["layers"][0].tolist() == [3]
 
 
+def test_dask_maps_the_digits_of_nested_integers(topic: sl.Topic, producer: sl.Producer) -> None:
+    producer.send(topic, {"ids": [2**60 + 1, None]}).result()
+    ids = topic.scan(value="json").to_dask()["ids"]
+    assert ids.map(lambda it: str(it[0]), meta=("ids", object)).compute().tolist() == [str(2**60 + 1)]
+
+
 def test_a_frame_of_one_batch_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"number": 1, "share": 0.5}).result()
     frame = topic.to_pandas(value_format="json", columns=["offset", "timestamp", "number", "share"])
