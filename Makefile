@@ -100,8 +100,9 @@ kcat chromium: setup
 wine: WINE := 1
 wine: setup
 
-verify: $(TOOLS) ## check the format, lints and Python types
+verify: $(TOOLS) ## check the format, lints, Python types and the lock file of the fuzz targets
 	cargo fmt --check && rustfmt --edition 2024 --check $(API_FILES)
+	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
