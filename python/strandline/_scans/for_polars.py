@@ -24,25 +24,20 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
         with_columns: list[str] | None, predicate: pl.Expr | None, n_rows: int | None, batch_size: int | None
     ) -> Iterator[pl.DataFrame]:
         wanted = scan
-        if predicate is not None:
-            wanted = narrow(wanted, of_polars(predicate))
-        elif n_rows is not None:
+        # polars passes both only if the limit comes before the filter.
+        if n_rows is not None:
             wanted = wanted.limit(n_rows)
+        elif predicate is not None:
+            wanted = narrow(wanted, of_polars(predicate))
         if with_columns is not None:
             looked_at = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
             wanted = reading.only(wanted, looked_at)
-        left = n_rows
         for frame in frames(wanted):
             if predicate is not None:
                 frame = frame.filter(predicate)
             if with_columns is not None:
                 frame = frame.select(with_columns)
-            if left is not None:
-                frame = frame.head(left)
-                left -= frame.height
             yield frame
-            if left == 0:
-                return
 
     return register_io_source(read, schema=_empty(scan).schema, validate_schema=True)
 

@@ -1,6 +1,7 @@
 """Each way to send or read rows gives the same names, times and values, or reports the difference once."""
 
 import datetime as dt
+import itertools
 import json
 import random
 import warnings
@@ -233,6 +234,20 @@ def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.
     frame = topic.to_pandas(value="json")
     frame["own"][0][0] = frame["model"][0]["layers"][0][0] = 3
     assert frame["own"][0].tolist() == frame["model"][0]["layers"][0].tolist() == [3]
+
+
+@pytest.mark.parametrize("limit", [None, 15])
+def test_a_lazy_scan_applies_limits_and_filters_in_their_order(
+    topic: sl.Topic, producer: sl.Producer, limit: Any
+) -> None:
+    producer.send_table(topic, [{"n": n} for n in range(50)])
+    scan = topic.scan(value="json", columns=["offset", "n"], limit=limit, batch_rows=7)
+    steps = [("head", 20), ("head", 3), ("tail", 9), ("filter", pl.col("n") % 4 == 0), ("filter", pl.col("offset") > 1)]
+    for chosen in itertools.permutations(steps, 3):
+        lazy, eager = scan.scan_polars(), scan.to_polars()
+        for name, argument in chosen:
+            lazy, eager = (getattr(it, name)(argument) for it in (lazy, eager))
+        assert lazy.collect().rows() == eager.rows(), chosen
 
 
 def test_dask_maps_the_digits_of_nested_integers(topic: sl.Topic, producer: sl.Producer) -> None:
