@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import TIME, between, floor
 from strandline._pipelines.windows import Call
+from strandline._scans.arrays import has
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,7 +59,7 @@ def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[C
         if rows[0] == rows[1]:
             if not rows[0]:
                 continue
-            both = concat([table for table in whole + parts if table.num_rows])
+            both = concat(_without_unions([table for table in whole + parts if table.num_rows]))
             one, other = both[: rows[0]], both[rows[0] :]
             if (column := _other_values(one, other)) is None:
                 _warn_of_order(spec, topic, one, other)
@@ -69,6 +70,12 @@ def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[C
         sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
         return f"{sentence}: {advice}; {others}"
     return None
+
+
+def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
+    """Leave out the columns that have a union in any table: equal objects have other types in other slices."""
+    names = {it.name for table in tables for it in table.schema if has(it.type, pa.types.is_union)}
+    return [table.drop_columns([it for it in table.column_names if it in names]) for table in tables]
 
 
 def _flat(table: pa.Table) -> list[pa.Field]:

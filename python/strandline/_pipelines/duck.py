@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
-from strandline._scans.arrays import alike_names
+from strandline._scans.arrays import alike_names, parts_of
 from strandline._sending import duck
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
     if pa.types.is_union(cells.type):
         parts = [cells.field(at) for at in range(cells.type.num_fields)]
     elif pa.types.is_nested(cells.type):
-        parts = cells.flatten() if pa.types.is_struct(cells.type) else [cells.flatten()]
+        parts = parts_of(cells) if pa.types.is_struct(cells.type) else [cells.flatten()]
     else:
         yield cells
         return

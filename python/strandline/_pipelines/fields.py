@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 from functools import reduce
 from typing import TYPE_CHECKING, Any
@@ -10,6 +11,7 @@ import pyarrow as pa
 
 from strandline._pipelines.specs import OF_RECORDS
 from strandline._pipelines.times import is_text
+from strandline._scans.arrays import parts_of
 from strandline._sending.frames import written
 from strandline._strandline import _join_types
 
@@ -98,7 +100,7 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> t
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
     """Yield the arrays within objects and lists, each with the names of the fields that lead to it."""
     if pa.types.is_struct(cells.type):
-        for name, part in zip(cells.type.names, cells.flatten(), strict=True):
+        for name, part in zip(cells.type.names, parts_of(cells), strict=True):
             yield from leaves(part, (*path, name))
     elif pa.types.is_list(cells.type):
         yield from leaves(cells.flatten(), path)
@@ -130,15 +132,15 @@ def _has_json(marks: dict[bytes, bytes]) -> bool:
     return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
 
 
-def with_floats(fields: pa.Schema, chosen: Collection[Path]) -> pa.Schema:
-    """Return the fields with float64 at these paths."""
+def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> pa.Schema:
+    """Return the fields with the type `leaf` at these paths."""
 
     def changed(kind: pa.DataType, path: Path) -> pa.DataType:
         if pa.types.is_struct(kind):
             return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
         if pa.types.is_list(kind):
             return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
-        return pa.float64() if path in chosen else kind
+        return leaf if path in chosen else kind
 
     return pa.schema(changed(pa.struct(fields), ()))
 
@@ -183,7 +185,7 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
     if cells.null_count == len(cells):
         return pa.nulls(len(cells), kind)
     if pa.types.is_struct(kind):
-        own = dict(zip(cells.type.names, cells.flatten(), strict=True))
+        own = dict(zip(cells.type.names, parts_of(cells), strict=True))
         parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
@@ -207,10 +209,26 @@ def concat(tables: list[pa.Table]) -> pa.Table:
         if len(distinct := dict.fromkeys(own)) > 1:
             kind = reduce(joined, distinct)
             try:
+                kind = _holding(kind, name, tables)
                 tables = [_with_type(table, name, kind) for table in tables]
             except _NO_COMMON_TYPE:
                 tables = [_with_type(table, name, pa.string()) for table in tables]
     return pa.concat_tables(tables, promote_options="default")
+
+
+def _holding(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
+    """Return the type of a column with text for each part whose type would change one of its values."""
+    column = pa.schema({name: kind})
+    kinds, unfit = leaf_types(column), set()
+    for table in (it for it in tables if name in it.column_names and it[name].type != kind):
+        for path, cells in (leaf for chunk in table[name].chunks for leaf in leaves(chunk, (name,))):
+            try:
+                _converted(cells, kinds.get(path, cells.type))
+            except _NO_COMMON_TYPE:
+                unfit.add(path)
+    for path in sorted(unfit):
+        warnings.warn(f"{'.'.join(path)} is text, because {kinds[path]} does not hold all its values", stacklevel=1)
+    return retyped(column, unfit, pa.string()).field(0).type
 
 
 def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:

@@ -23,7 +23,7 @@ from strandline._pipelines.fields import (
     leaves,
     moved_branches,
     of_several_types,
-    with_floats,
+    retyped,
 )
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
@@ -221,8 +221,10 @@ class Reader:
             return
         wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
         wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        # As floats, the keys of results would get other bytes and partitions.
+        wider -= {(source_of(self.input.options, it).removeprefix("value."),) for it in self.spec.key_names()}
         chosen = set()
-        for path, cells in self._values(with_floats(self.fields, wider), ranges) if wider else ():
+        for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges) if wider else ():
             if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
                 chosen.add(path)
         for path, cells in self._values(self.fields, None) if chosen else ():
@@ -231,7 +233,7 @@ class Reader:
             if not chosen:
                 return
         if chosen:
-            self.fields, self._fixed = with_floats(self.fields, chosen), with_floats(self._fixed, chosen)
+            self.fields, self._fixed = (retyped(it, chosen, pa.float64()) for it in (self.fields, self._fixed))
             LOG.info("pipeline %r has fractions in %s: %s", self.spec.name, self.name, sorted(map(".".join, chosen)))
 
     def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:

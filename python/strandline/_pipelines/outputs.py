@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._scans.arrays import has
+from strandline._scans.arrays import has, parts_of
 from strandline._sending.frames import OF_OBJECTS
 
 # `src/codecs/given.rs` reads these marks.
@@ -24,6 +25,14 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
     return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
 
 
+def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
+    """Warn of keys that may have been integers before a fraction widened their column."""
+    for name in (it for it in keys if it in table.column_names):
+        if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
+            found = f"key: column {name!r} has whole floats, which get other bytes and partitions than integers"
+            warnings.warn(f"{found}: cast it in the query for integer keys", stacklevel=1)
+
+
 def _as_inferred(field: pa.Field) -> pa.Field:
     """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
     return _marked(field, OF_OBJECTS) if field.type.num_fields and not has(field.type, pa.types.is_union) else field
@@ -35,7 +44,9 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     if not has(kind, pa.types.is_float64):
         return field
     if pa.types.is_struct(kind):
-        return field.with_type(pa.struct([*map(_with_fractions, kind, cells.flatten())]))
+        chunks = [*map(parts_of, cells.chunks)]
+        parts = (pa.chunked_array([chunk[at] for chunk in chunks], it.type) for at, it in enumerate(kind))
+        return field.with_type(pa.struct([*map(_with_fractions, kind, parts)]))
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         item = _with_fractions(kind.value_field, pc.list_flatten(cells))
         return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))

@@ -19,7 +19,9 @@ from strandline._pipelines.fields import as_text, concat, conformed
 from strandline._pipelines.lanes import OWN, TIME, floor, visible
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.times import millis_of
-from strandline._sending.frames import exported
+from strandline._scans.arrays import has
+from strandline._sending.frames import exported, written
+from strandline._sending.objects import has_inner_nanos, has_one_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -39,6 +41,9 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
     if kind == "pyarrow":
         return table
+    for at, field in enumerate(table.schema):
+        if has(field.type, pa.types.is_union):
+            table = table.set_column(at, field.name, _with_one_type(table[at].to_pylist()))
     if kind == "pandas":
         needs("pandas", "a pipeline on pandas frames")
         from strandline._scans import for_pandas
@@ -50,6 +55,14 @@ def to_frame(table: pa.Table, kind: str) -> Any:
             table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))
     frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
+
+
+def _with_one_type(cells: list[Any]) -> pa.Array:
+    """Convert the cells of a column with unions, which pandas and polars lack; if need be, to their JSON."""
+    with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+        if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
+            return pa.array(cells)
+    return pa.array([it if it is None or isinstance(it, str) else written(it) for it in cells], pa.large_string())
 
 
 def _durations(column: str, intervals: list[Any]) -> pa.Array:

@@ -257,6 +257,11 @@ class Spec:
         key = self.key_of(topic)
         return [key] if isinstance(key, str) else key or []
 
+    def key_names(self) -> set[str]:
+        """Return the columns of the keys in all output topics."""
+        topics = [""] if self.key is None or isinstance(self.key, str | list) else self.key
+        return {name for topic in topics for name in self.keys_of(topic)}
+
     def needs_output(self) -> PipelineError:
         """Return the error for results that have no topic."""
         return PipelineError(f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to frame")

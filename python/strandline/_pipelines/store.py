@@ -21,7 +21,7 @@ import pyarrow as pa
 from strandline import errors
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
-from strandline._pipelines.outputs import for_schema
+from strandline._pipelines.outputs import for_schema, warn_of_float_keys
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import retirement, topic_of
 from strandline.types import TopicPartition
@@ -239,6 +239,7 @@ class Store:
                 key, value = self.spec.key_of(topic), table.column_names
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
+                warn_of_float_keys(table, self.spec.keys_of(topic))
                 rows = for_schema(table, self.spec.value_format)
                 self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
                 if topic in marks:

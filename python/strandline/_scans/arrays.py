@@ -21,6 +21,14 @@ def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
     return test(kind) or any(has(part, test) for part in parts)
 
 
+def parts_of(structs: pa.StructArray) -> list[pa.Array]:
+    """Return the fields of structs as `flatten` does, which aborts the process if one of them is a union."""
+    unions = [pa.types.is_union(it.type) for it in structs.type]
+    if not any(unions):
+        return [*structs.flatten()]
+    return [structs.field(at) if is_union else pc.struct_field(structs, [at]) for at, is_union in enumerate(unions)]
+
+
 def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
     """Return a table with `change` applied to the arrays whose type passes the test."""
 
@@ -32,7 +40,7 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
             return pa.DictionaryArray.from_arrays(array.indices, within(array.dictionary), ordered=kind.ordered)
         mask = array.is_null()
         if pa.types.is_struct(kind):
-            return pa.StructArray.from_arrays([*map(within, array.flatten())], [it.name for it in kind], mask=mask)
+            return pa.StructArray.from_arrays([*map(within, parts_of(array))], [it.name for it in kind], mask=mask)
         if pa.types.is_fixed_size_list(kind):
             return within(array.cast(pa.list_(kind.value_field)))
         # The offsets of a slice cannot be combined with a mask, so they are copied.

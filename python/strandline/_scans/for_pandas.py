@@ -48,24 +48,36 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
 
 
 class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # pandas brings no types
-    """Gives `apply` and `map` the nested integers beside nulls as they are. Its base class makes floats of them."""
+    """Gives `apply` and `map` the nested values as they are, although `_changes_in_numpy` holds for them."""
 
     def to_numpy(self, *arguments: Any, **options: Any) -> Any:
         cells, column = super().to_numpy(*arguments, **options), self.__arrow_array__()
-        if cells.dtype == object and _has_inner_integers(column.type):
+        if cells.dtype == object and _changes_in_numpy(column.type):
             cells, is_valid = cells.copy(), ~self.isna()
-            cells[is_valid] = column.to_pandas(integer_object_nulls=True).to_numpy()[is_valid]
+            if _has_nanos_in_objects(column.type):
+                cells[is_valid] = np.fromiter(column.drop_null().to_pylist(), dtype=object)
+            else:
+                cells[is_valid] = column.to_pandas(integer_object_nulls=True).to_numpy()[is_valid]
         return cells
 
 
-def _has_inner_integers(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_nested(kind)) and has(kind, pa.types.is_integer)
+def _changes_in_numpy(kind: pa.DataType) -> bool:
+    """Return whether pyarrow may make floats of the integers within a type, or integers of its times."""
+    return bool(pa.types.is_nested(kind)) and (has(kind, pa.types.is_integer) or _has_nanos_in_objects(kind))
+
+
+def _has_nanos_in_objects(kind: pa.DataType) -> bool:
+    return has(kind, pa.types.is_struct) and has(kind, _is_in_nanos)
+
+
+def _is_in_nanos(kind: pa.DataType) -> bool:
+    return getattr(kind, "unit", None) == "ns" and not pa.types.is_time(kind)
 
 
 def with_exact_cells(frame: pd.DataFrame) -> pd.DataFrame:
     """Give the nested columns that have Arrow's types an `_ExactArray`, and return the frame."""
     for name, dtype in frame.dtypes.items():
-        if isinstance(dtype, pd.ArrowDtype) and _has_inner_integers(dtype.pyarrow_dtype):
+        if isinstance(dtype, pd.ArrowDtype) and _changes_in_numpy(dtype.pyarrow_dtype):
             frame[name] = _ExactArray(pa.array(frame[name].array))
     return frame
 
@@ -142,7 +154,7 @@ def _own_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
 
 def _loses_meaning(kind: pa.DataType) -> bool:
     """Return whether pyarrow drops the zone of this type within a list, or makes an integer of it within a struct."""
-    return bool(getattr(kind, "tz", None)) or (getattr(kind, "unit", None) == "ns" and not pa.types.is_time(kind))
+    return bool(getattr(kind, "tz", None)) or _is_in_nanos(kind)
 
 
 def _is_empty(column: pa.ChunkedArray) -> bool:

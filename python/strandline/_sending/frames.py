@@ -100,6 +100,7 @@ class _Columns:
         if is_typed and self.is_field(name) and self.value_format is not None:
             # In a struct, dicts with different names would be written with each other's names.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
+            is_typed = is_typed and (self.is_json or not _has_own_sizes(cells))
         if is_typed:
             # pyarrow ignores a mask.
             cells = [it.tolist() if type(it).__name__ == "MaskedArray" else it for it in cells]
@@ -109,6 +110,9 @@ class _Columns:
                     if not self.is_json and column.type.num_fields:
                         self.notes.setdefault(name, "objects")
                     return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
+            if not self.is_json and self.is_field(name):
+                found = f"column {name!r} has objects without one type, so they are written as the text of their JSON"
+                warnings.warn(f"{found}: give it a type of Arrow", stacklevel=1)
         elif self.value_format != "json":
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
                 cells = [it.as_py() if isinstance(it, pa.Scalar) else it for it in cells]
@@ -240,6 +244,13 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
         # A table without columns keeps its number of rows.
         return pa.table({"row": pa.nulls(len(rows))}).select([])
     return columns.table([*made.values()], [*made], of_dicts=True)
+
+
+def _has_own_sizes(cells: list[Any]) -> bool:
+    """Return whether cells of one kind have floats or times whose sizes one array would not keep."""
+    if has_one_type(cells, True):
+        return bool(groups_of(cells) & {dict, list}) and any(map(has_inner_nanos, cells))
+    return has_one_type(cells, True, wider=any_size)
 
 
 def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:

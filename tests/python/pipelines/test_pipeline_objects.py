@@ -4,18 +4,20 @@ import datetime as dt
 from collections.abc import Iterator
 from typing import Any
 
+import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.fields import concat
 from support.pipelines import pipeline, written
 from support.random_json import plain
 
 
 @pytest.fixture
 def cluster() -> Iterator[sl.Cluster]:
-    with sl.Cluster() as cluster:
+    with sl.Cluster(schema_registry=True) as cluster:
         yield cluster
 
 
@@ -88,3 +90,70 @@ def test_pandas_gets_the_digits_of_nested_integers_beside_nulls() -> None:
     made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
     found = made.apply({"events": pa.table({"n": [0, 1, 2], "x": [*cells, None]})}, frame="pyarrow", check=False)
     assert [it.to_pylist() for it in found.columns] == [[str(2**60 + 1), "None"]] * 4
+
+
+NANOS = pd.Timestamp("2026-01-01 00:00:00.123456789Z")
+
+
+def test_pandas_gets_nested_nanoseconds_as_times() -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return events.x.map(lambda it: str(it[0]["at"]))
+
+    cells = pa.array([[{"at": NANOS}]], pa.list_(pa.struct({"at": pa.timestamp("ns", "UTC")})))
+    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
+    assert made.apply({"events": pa.table({"x": cells})}, frame="polars").item() == str(NANOS)
+
+
+@pytest.mark.filterwarnings("ignore:field .* is text", "ignore:column .* without one type")
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.parametrize(
+    "cells",
+    [
+        [{"at": NANOS}],
+        [[NANOS]],
+        [{"at": NANOS}, {"at": NANOS.floor("s")}],
+        [np.float32(1.5), 2.5],
+        [{"in": {"a": 1}, "n": 0.5}, None, {"in": {"b": 1}, "n": 0.5}],
+        [{"a": 1}, {"b": 2}],
+        [{"a": 1}, {"a": "x"}],
+    ],
+    ids=str,
+)
+def test_the_objects_of_a_result_are_written_as_by_send_table(cluster: sl.Cluster, form: str, cells: Any) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return pd.DataFrame({"x": pd.Series([cells[n] for n in events.n], dtype=object)})
+
+    events = pd.DataFrame({"n": range(len(cells))})
+    with cluster.producer() as producer:
+        producer.send_table("in", events)
+        producer.send_table("direct", query(events), value_format=form)
+    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form)
+    assert [len(made.preview(frame=it)) for it in ("pandas", "polars")] == [len(cells)] * 2
+    made.run(until="end")
+    own, direct = (cluster.topic(it).to_pyarrow(value="schema")["x"].to_pylist() for it in ("out", "direct"))
+    assert own == direct
+
+
+def test_objects_of_a_result_that_become_text_are_reported() -> None:
+    frame = pd.DataFrame({"x": [{"id": 2**63}]})
+    made = sl.Pipeline(None, "p", lambda events: frame, inputs={"events": "in"}, output="out", value_format="avro")
+    with pytest.warns(UserWarning, match="'x' has objects without one type"):
+        made.apply({"events": pa.table({"n": [1]})})
+
+
+def test_only_the_part_without_a_common_type_becomes_text() -> None:
+    steps = [pa.table({"x": [[{"a": a, "b": b}]]}) for a, b in [(1, 2**60 + 1), (1.5, 0.5)]]
+    with pytest.warns(UserWarning, match=r"x\.b"):
+        assert concat(steps)["x"].to_pylist() == [[{"a": 1, "b": str(2**60 + 1)}], [{"a": 1.5, "b": "0.5"}]]
+
+
+@pytest.mark.parametrize("column", ["id", "renamed"])
+def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any, column: str) -> None:
+    inputs = {"events": sl.rows("in", errors="reject")}
+    for number in (7, 0.5, 7):
+        with cluster.producer() as producer:
+            producer.send("in", {"id": number})
+        pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column).run(until="end")
+    if column == "id":
+        assert cluster.topic("out").to_pyarrow(key="int64")["key"].to_pylist() == [7, 7]
+    assert any("whole floats" in str(it.message) for it in recwarn) == (column != "id")
