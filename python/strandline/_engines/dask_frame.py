@@ -34,11 +34,11 @@ def of(parts: list[Scan]) -> Any:
         return dask.dataframe.from_map(_read, parts, meta=meta, label=f"strandline-{parts[0].topic}")
 
 
-def _read(part: Scan, columns: list[str] | None = None) -> pd.DataFrame:
-    """Read a split. Dask passes the columns that it needs to a parameter of this name."""
+def _read(part: Scan, columns: list[str]) -> pd.DataFrame:
+    """Read a split. Dask passes the `columns` that it needs; if they had a default, it would not pass an empty list."""
     # Without a column, a frame would have no rows either.
-    frame = _frame((part if columns is None else part.select(columns or part.columns[:1])).to_pyarrow())
-    return frame if columns is None else frame[columns]
+    chosen = part if columns == part.columns else part.select(columns or part.columns[:1])
+    return _frame(chosen.to_pyarrow())[columns]
 
 
 def _frame(table: pa.Table) -> pd.DataFrame:

@@ -250,6 +250,10 @@ def test_a_lazy_scan_applies_limits_and_filters_in_their_order(
         assert lazy.collect().rows() == eager.rows(), chosen
 
 
+def test_dask_may_need_no_column(typed: sl.Scan) -> None:
+    assert typed.to_dask(2).assign(z=1)[["z"]].compute().to_dict("list") == {"z": [1] * typed.count()}
+
+
 def test_dask_maps_the_digits_of_nested_integers(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"ids": [2**60 + 1, None]}).result()
     ids = topic.scan(value="json").to_dask()["ids"]
