@@ -24,7 +24,12 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 # A run checks a query until a call of so many rows has passed.
 ENOUGH = 1000
-_UNSORTABLE = (pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
+_UNSORTABLE = (
+    pa.types.is_nested,
+    pa.types.is_dictionary,
+    pa.types.is_interval,
+    lambda it: isinstance(it, pa.BaseExtensionType),
+)
 
 
 def slices(query: Query, call: Call, count: int) -> list[Call]:

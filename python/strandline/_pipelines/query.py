@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 import pyarrow as pa
@@ -21,7 +22,7 @@ from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.times import millis_of
 from strandline._scans.arrays import has
 from strandline._sending.frames import exported, written
-from strandline._sending.objects import has_inner_nanos, has_one_type
+from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -60,6 +61,8 @@ def to_frame(table: pa.Table, kind: str) -> Any:
 def _with_one_type(cells: list[Any]) -> pa.Array:
     """Convert the cells of a column with unions, which pandas and polars lack; if need be, to their JSON."""
     with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+        if groups_of(cells) == {Decimal, int}:
+            cells = [it if it is None else Decimal(it) for it in cells]
         if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
             return pa.array(cells)
     return pa.array([it if it is None or isinstance(it, str) else written(it) for it in cells], pa.large_string())
@@ -89,7 +92,10 @@ def to_table(
     elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
         # The keys of `groupby` are in the index.
         frame = pandas.DataFrame(frame)
-        frame = frame if all(name is None for name in frame.index.names) else frame.reset_index()
+        levels = {*frame.index.names} - {None}
+        # `exported` adds the index where `reset_index` fails, or would give a key a name of several levels.
+        if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
+            frame = frame.reset_index()
     elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
         sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
         raise TypeError(sentence)

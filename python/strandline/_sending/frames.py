@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -97,6 +98,10 @@ class _Columns:
         if of_pandas and self.is_json and self.is_field(name):
             cells = with_text_names(cells)
         is_typed = not self.is_field(name) or self.is_for_query
+        if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
+            # In pandas, the sum of no decimals is the integer 0.
+            self.notes[name] = _MAY_BE_TEXT
+            return Typed(False, of_pandas).column(cells)
         if is_typed and self.is_field(name) and self.value_format is not None:
             # In a struct, dicts with different names would be written with each other's names.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)

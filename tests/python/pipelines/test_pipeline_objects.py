@@ -1,7 +1,9 @@
 """The nested values of an input reach the query whole, whatever is in other rows."""
 
 import datetime as dt
+import uuid
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
@@ -157,3 +159,35 @@ def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any,
     if column == "id":
         assert cluster.topic("out").to_pyarrow(key="int64")["key"].to_pylist() == [7, 7]
     assert any("whole floats" in str(it.message) for it in recwarn) == (column != "id")
+
+
+@pytest.mark.parametrize("first", [[Decimal("1.50")], [Decimal("1.50"), None]], ids=str)
+def test_the_sum_of_no_decimals_is_a_decimal(cluster: sl.Cluster, first: list[Any]) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return events.groupby("offset").x.sum()
+
+    inputs, steps = {"events": sl.rows("in", value_format="schema")}, [first, [None, Decimal("2.25")], [None]]
+    made = pipeline(cluster, query, inputs=inputs, window=None, value_format="avro")
+    for cells in steps:
+        with cluster.producer() as producer:
+            producer.send_table("in", pa.table({"x": pa.array(cells, pa.decimal128(9, 2))}), value_format="avro")
+        made.run(until="end")
+    sums = [cell or 0 for cells in steps for cell in cells]
+    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == made.preview().x.tolist() == sums
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda it: it.set_index("id", drop=False),
+        lambda it: it.groupby("id").agg({"x": ["sum", "max"]}),
+        lambda it: it.assign(x=uuid.UUID(int=1)),
+    ],
+    ids=["index", "levels", "uuid"],
+)
+def test_a_result_may_be_any_frame_that_can_be_sent(change: Any) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return change(events)
+
+    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", key="id")
+    assert made.apply({"events": pa.table({"id": [1, 2], "x": [3, 4]})}).id.tolist() == [1, 2]
