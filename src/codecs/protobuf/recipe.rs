@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array};
-use arrow_schema::{DataType, Field, FieldRef, Fields};
+use arrow_schema::{DataType, Field, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{SchemaKey, put_prefix};
@@ -27,14 +27,14 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::given::{
-    NAN, for_new_field, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, may_be_text, merged, merged_field,
+    NAN, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged, merged_field,
     merged_for_field, merged_part, written_as,
 };
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, special};
 use crate::protobuf::write::{Put, Write, fits, message, put};
-use crate::results::is_untyped;
+use crate::results::needed_fields;
 use crate::write_cells::{Entries, widest};
 use crate::{WritesRows, check_registers};
 use strandline_columns::types::{absent_id, flat, item_of};
@@ -65,13 +65,11 @@ impl ProtobufRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
         let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        // A result without any value gets fields too, so that a scan has columns.
-        let needs_field = |it: &&FieldRef| !is_untyped(it) || fields.iter().all(|it| is_untyped(it));
-        let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
+        let needed = needed_fields(&fields, merged);
         let named = named(&needed);
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
-            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), false)
+            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
         };
         let recipe = |id, path: &[usize], fields| {
             let mut prefix = Vec::new();
@@ -90,16 +88,11 @@ impl ProtobufRecipe {
                 }
                 let history = registry.history(&subject).await.map_err(Error::from)?;
                 let known = schema.message_at(&path).map_or(&[][..], |(_, message)| &message.fields);
-                let typed: Vec<DataType> = fields
-                    .iter()
-                    .filter(needs_field)
-                    .map(|it| for_new_field(it, merged_for_field(it.data_type())))
-                    .collect();
-                let exists = |name: &str| known.iter().any(|it| it.name == name);
+                let typed = needed_fields(&fields, merged_for_field);
+                let of_field = |name: &str| typed.find(name).filter(|_| known.iter().any(|it| it.name == name));
                 let named: Vec<_> = named
                     .iter()
-                    .zip(&typed)
-                    .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
+                    .map(|(name, new)| (*name, of_field(name).map_or(*new, |(_, it)| it.data_type())))
                     .collect();
                 let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
                 (path, next.map_err(Error::Invalid)?)
@@ -142,14 +135,15 @@ impl WritesRows for ProtobufRecipe {
     }
 }
 
-/// Compiles the writing of columns as a message. `all` is the [`merged`] type of all values at its place.
+/// Compiles the writing of columns as a message. `all` is the [`merged`] type of all values at its place, and
+/// `top` is the column of the frame that has an inner message.
 fn compile_message(
     schema: &ProtoSchema,
     scope: &str,
     message: &Message,
     columns: &Fields,
     all: &DataType,
-    is_in_objects: bool,
+    top: Option<&Field>,
 ) -> Result<Vec<Put>, String> {
     let is_required = |field: &protobuf::Field| {
         field.label == Some(Label::Required)
@@ -163,7 +157,8 @@ fn compile_message(
     for (index, column) in columns.iter().enumerate() {
         let (name, kind) = (column.name(), flat(column.data_type()));
         let field = schema.fields(scope, message).find(|field| field.name == *name);
-        if field.is_none() && is_untyped(column) {
+        let top = top.unwrap_or(column);
+        if field.is_none() && is_result(top) && merged(&kind).is_null() {
             continue;
         }
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
@@ -173,7 +168,7 @@ fn compile_message(
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
         let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
-        let place = Place { schema, scope, field, is_optional, has_objects: is_in_objects || has_objects(column) };
+        let place = Place { schema, scope, field, is_optional, top };
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
             _ if is_empty(column) && !is_plain => Write::Nothing,
@@ -197,8 +192,8 @@ struct Place<'a> {
     field: &'a protobuf::Field,
     /// Whether it has one value, which may be null.
     is_optional: bool,
-    /// Whether its column of the frame was made of Python's objects.
-    has_objects: bool,
+    /// Its column of the frame.
+    top: &'a Field,
 }
 
 impl Place<'_> {
@@ -239,7 +234,7 @@ impl Place<'_> {
                 })
             }
             (FieldType::Map(key, value), _) => {
-                let Some((entries, kinds)) = Entries::of(&column, self.has_objects) else { return Ok(None) };
+                let Some((entries, kinds)) = Entries::of(&column, has_objects(self.top)) else { return Ok(None) };
                 let writes = kinds.iter().map(|kind| self.compile(value, false, kind, &merged(kind)));
                 writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
             }
@@ -256,6 +251,13 @@ impl Place<'_> {
             _ => match self.single(kind, &column, all)? {
                 None if *all == DataType::Utf8 => {
                     self.single(kind, all, all)?.map(|it| Write::Text(column, Box::new(it)))
+                }
+                // A result's part may have got a field of text before its first value.
+                None if is_result(self.top)
+                    && self.top.data_type().is_nested()
+                    && *kind == FieldType::Scalar(Scalar::String) =>
+                {
+                    self.compile(kind, false, &column, &DataType::Utf8)?
                 }
                 write => write,
             },
@@ -284,7 +286,7 @@ impl Place<'_> {
                 (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then_some(Write::Wrapper(scalar)),
                 (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(is_group)),
                 (None, Struct(fields)) => {
-                    let puts = compile_message(schema, name, message, fields, all, self.has_objects)?;
+                    let puts = compile_message(schema, name, message, fields, all, Some(self.top))?;
                     Some(if is_group { Write::Group(puts) } else { Write::Message(puts) })
                 }
                 _ => None,
