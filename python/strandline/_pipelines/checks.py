@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import json
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -14,6 +16,7 @@ from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import TIME, between, floor
 from strandline._pipelines.windows import Call
 from strandline._scans.arrays import has
+from strandline._sending.frames import written
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,9 +81,24 @@ def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[C
 
 
 def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
-    """Leave out the columns that have a union in any table: equal objects have other types in other slices."""
+    """Make text of the columns that have a union in any table: equal objects have other types in other slices."""
     names = {it.name for table in tables for it in table.schema if has(it.type, pa.types.is_union)}
-    return [table.drop_columns([it for it in table.column_names if it in names]) for table in tables]
+
+    def column(table: pa.Table, name: str) -> Any:
+        return [*map(_comparable, table[name].to_pylist())] if name in names else table[name]
+
+    return [pa.table({name: column(it, name) for name in it.column_names}) for it in tables] if names else tables
+
+
+def _comparable(cell: object) -> str | None:
+    """Return one text for an object and its JSON, whatever its null fields, their order and the types of numbers."""
+
+    def fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        return {name: part for name, part in pairs if part is not None}
+
+    with suppress(ValueError):
+        cell = json.loads(cell if isinstance(cell, str) else written(cell), parse_int=float, object_pairs_hook=fields)
+    return None if cell is None else json.dumps(cell, sort_keys=True, default=repr)
 
 
 def _flat(table: pa.Table) -> list[pa.Field]:
