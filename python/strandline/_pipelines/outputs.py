@@ -41,7 +41,10 @@ def _as_inferred(field: pa.Field) -> pa.Field:
 def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     """Mark a field, and those within it, if its cells have a fraction."""
     kind = field.type
-    if not has(kind, pa.types.is_float64):
+    if (field.metadata or {}).get(b"ARROW:extension:name") == b"arrow.json":
+        has_fraction = pc.any(pc.match_substring_regex(cells, r"^-?\d+(\.|[eE]-)")).as_py()
+        return _marked(field, _FRACTIONS) if has_fraction else field
+    if not has(kind, pa.types.is_floating) and not has(kind, _has_scale):
         return field
     if pa.types.is_struct(kind):
         chunks = [*map(parts_of, cells.chunks)]
@@ -50,8 +53,15 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         item = _with_fractions(kind.value_field, pc.list_flatten(cells))
         return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))
-    has_fraction = pa.types.is_float64(kind) and pc.any(pc.less(pc.floor(cells), cells)).as_py()
+    if kind in (pa.float64(), pa.float32()):
+        has_fraction = pc.any(pc.less(pc.floor(cells), cells)).as_py()
+    else:
+        has_fraction = any(map(_has_scale, [it.type for it in kind] if pa.types.is_union(kind) else [kind]))
     return _marked(field, _FRACTIONS) if has_fraction else field
+
+
+def _has_scale(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_decimal(kind) and kind.scale > 0)
 
 
 def _marked(field: pa.Field, mark: dict[str, str]) -> pa.Field:

@@ -8,12 +8,17 @@ use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
 use crate::avro::compile::Change;
+use crate::avro::recipe::has_decimal;
 use crate::given::{has_fractions, may_be_text};
 use strandline_columns::types::{flat, item_of, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
-/// another one, the reason is returned too.
-pub(crate) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String, Option<String>), String> {
+/// another one, the reason is returned too. Decimals promote integers only if the writer `converts_decimals`.
+pub(crate) fn changed(
+    schema: &AvroSchema,
+    changes: &[Change],
+    converts_decimals: bool,
+) -> Result<(String, Option<String>), String> {
     let text = schema.text();
     let mut value = Document::parse(text.as_bytes())?.root().clone();
     let (taken, mut replaces) = (&mut HashSet::new(), None);
@@ -34,7 +39,8 @@ pub(crate) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new),
             Some(field) if !is_new => {
-                let is_promoted = has_fractions(column) && promote(&mut field["type"], column.data_type());
+                let needs_doubles = has_fractions(column) && (converts_decimals || !has_decimal(column.data_type()));
+                let is_promoted = needs_doubles && promote(&mut field["type"], column.data_type());
                 if !is_promoted && !widen_null(&mut field["type"], &new["type"]) {
                     (field["type"], field["default"]) = (new["type"].clone(), Value::Null);
                     replaces.get_or_insert_with(|| reason.clone());

@@ -107,7 +107,7 @@ impl AvroRecipe {
                     Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
-                        changed(schema, &compiler.changes).map_err(invalid)?
+                        changed(schema, &compiler.changes, converts_decimals).map_err(invalid)?
                     }
                     Err(Misfit::Type(reason)) => {
                         check_registers(registry, &subject, &reason)?;
@@ -143,7 +143,7 @@ impl AvroRecipe {
     }
 }
 
-fn has_decimal(kind: &DataType) -> bool {
+pub(super) fn has_decimal(kind: &DataType) -> bool {
     flat(kind).is_decimal() || children(kind).iter().any(|child| has_decimal(child.data_type()))
 }
 

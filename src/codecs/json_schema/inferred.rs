@@ -32,7 +32,11 @@ const MAX_VERSIONS: u64 = 256;
 /// `None` if it stays as it is.
 pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
     if has_fractions(column) && *property == json!({"type": ["integer", "null"]}) {
-        return Some(value_schema(column));
+        return Some(if column.data_type().is_numeric() {
+            value_schema(column)
+        } else {
+            json!({"type": ["number", "null"]})
+        });
     }
     let versions = property[INFERRED].as_u64()?;
     let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;

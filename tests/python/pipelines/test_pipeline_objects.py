@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 
@@ -191,3 +192,79 @@ def test_a_result_may_be_any_frame_that_can_be_sent(change: Any) -> None:
 
     made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", key="id")
     assert made.apply({"events": pa.table({"id": [1, 2], "x": [3, 4]})}).id.tolist() == [1, 2]
+
+
+def in_pandas(events: pd.DataFrame) -> Any:
+    return events[["n", "x"]]
+
+
+def in_polars(events: pl.DataFrame) -> Any:
+    return events.select("n", "x")
+
+
+@pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
+@pytest.mark.parametrize(
+    ("empty", "full"),
+    [
+        ([], ["a"]),
+        ({"a": 1, "b": None}, {"a": 1, "b": 0.5}),
+        ({"a": 1, "b": None}, {"a": 1, "b": {"c": True}}),
+        ({"c": {"a": 1, "b": None}}, {"c": {"a": 1, "b": 2}}),
+        ([{"a": 1, "b": None}], [{"a": 1, "b": 2}]),
+    ],
+    ids=str,
+)
+def test_a_part_gets_its_protobuf_field_with_its_first_value(
+    cluster: sl.Cluster, query: Any, empty: Any, full: Any
+) -> None:
+    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
+    for cell in (empty, full, empty):
+        with cluster.producer() as producer:
+            producer.send("in", {"n": 1, "x": cell})
+        made.run(until="end")
+    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty, full, empty]
+
+
+@pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
+@pytest.mark.parametrize(
+    ("empty", "full", "text"),
+    [([], [1], ["1"]), ([], [{"a": 1}], ['{"a":1}']), ({"b": None}, {"b": 0.5}, {"b": "0.5"})],
+    ids=str,
+)
+def test_a_part_that_got_a_protobuf_field_of_text_takes_its_json(
+    cluster: sl.Cluster, query: Any, empty: Any, full: Any, text: Any
+) -> None:
+    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
+    with cluster.producer() as producer:
+        producer.send("in", {"n": 1, "x": empty}).result()
+        made.run(until="end")
+        producer.send("in", {"n": 1, "x": full})
+    with pytest.warns(UserWarning, match="is text"):
+        made.run(until="end")
+    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty, text]
+
+
+@pytest.mark.parametrize("form", ["avro", "json-schema"])
+@pytest.mark.parametrize("second", [[Decimal("1.10")], [Decimal("2.00")], [0, Decimal("1.10")], [0, 0.5]], ids=str)
+def test_a_fraction_of_any_type_promotes_integers(cluster: sl.Cluster, form: str, second: list[Any]) -> None:
+    steps: list[list[Any]] = [[0], second, [Decimal("9.99")], [0]]
+
+    def query(events: pd.DataFrame) -> Any:
+        return pd.DataFrame({"x": [cell for n in events.n for cell in steps[n]]}, dtype=object)
+
+    for n in range(len(steps)):
+        with cluster.producer() as producer:
+            producer.send("in", {"n": n})
+        pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form).run(until="end")
+    found = cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist()
+    assert [Decimal(str(it)) for it in found] == [cell for cells in steps for cell in cells]
+
+
+def test_objects_of_several_kinds_must_not_depend_on_the_slices(cluster: sl.Cluster) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return pd.DataFrame({"x": [{"ab"[n % 2]: len(events)} for n in events.n]})
+
+    with cluster.producer() as producer:
+        producer.send_table("in", pa.table({"n": range(8)}))
+    with pytest.raises(sl.PipelineError, match="other values of 'x'"):
+        pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="avro").preview()
