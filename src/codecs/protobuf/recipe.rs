@@ -172,7 +172,10 @@ fn compile_message(
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
             _ if is_empty(column) && !is_plain => Write::Nothing,
-            Ok(None) => return Err(format!("column {name:?} is {all}, and its field is {}", field.kind)),
+            Ok(None) => {
+                let label = if field.label == Some(Label::Repeated) { "a list of " } else { "" };
+                return Err(format!("column {name:?} is {all}, and its field is {label}{}", field.kind));
+            }
             Err(reason) => return Err(reason),
         };
         let number = field.number.unsigned_abs();
