@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import logging
 import warnings
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._pipelines.fields import paths
 from strandline._scans.arrays import has, parts_of
 from strandline._sending.frames import OF_OBJECTS
 
+LOG = logging.getLogger("strandline")
 # `src/codecs/given.rs` reads these marks.
 _RESULT = {"strandline.result": ""}
 _FRACTIONS = {"strandline.fractions": ""}
@@ -31,6 +34,21 @@ def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
         if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
             found = f"key: column {name!r} has whole floats, which get other bytes and partitions than integers"
             warnings.warn(f"{found}: cast it in the query for integer keys", stacklevel=1)
+
+
+def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list[str] | None) -> None:
+    """Keep in `forms` what the bytes of a topic's keys depend on beside their values, and log each change of it."""
+    if isinstance(key, list):
+        form = "the fields " + ", ".join(paths(map(table.field, key)))
+    elif key is not None and table[key].null_count < table.num_rows:
+        kind = table[key].type.value_type if pa.types.is_dictionary(table[key].type) else table[key].type
+        form = f"the type {kind}" if pa.types.is_primitive(kind) else "text or bytes"
+    else:
+        return
+    if (known := forms.get(topic, form)) != form:
+        advice = "so equal keys may get other bytes and partitions: cast the key in the query"
+        LOG.warning("the keys of topic %s had %s and have %s, %s", topic, known, form, advice)
+    forms[topic] = form
 
 
 def _as_inferred(field: pa.Field) -> pa.Field:

@@ -16,6 +16,7 @@ from strandline._pipelines.idle import Idleness, fed_lanes
 from strandline._pipelines.inputs import Reader, by_partition, search_all, watermark_readers
 from strandline._pipelines.lanes import LATE, NEVER
 from strandline._pipelines.merge import Merge
+from strandline._pipelines.outputs import note_key
 from strandline._pipelines.query import NO_TOPIC, mistakes
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import continued, first_ranges, fixed
@@ -66,6 +67,7 @@ class Steps:
         self.merge = Merge(state.get("ranks", {}))
         self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
         self.trial = Trial(runner.query, state.get("checked"))
+        self.key_forms: dict[str, str] = state.get("keys", {})
         # The start, until the first call. A pipeline that has one may begin again with other settings.
         self.origin: dict[str, Any] | None = state.get("origin")
         self.fed: dict[Key, Fed] = {}
@@ -284,6 +286,7 @@ class Steps:
         self.origin, self.has_tried_query = None, True
         written = [(topic, table) for topic, table in results.items() if table.num_rows]
         for topic, table in written:
+            note_key(self.key_forms, topic, table, self.spec.key_of(topic))
             if (mark := self._open_output(topic)) is not None:
                 mark.note(table, call, self.spec.time_names())
         return written
@@ -383,6 +386,7 @@ class Steps:
             "ranks": self.merge.state(),
             "origin": self.origin,
             "checked": self.trial.state(),
+            "keys": self.key_forms,
         }
         offsets: dict[tuple[str, int], int] = {}
         for (name, partition), lane in windows.lanes.items():
