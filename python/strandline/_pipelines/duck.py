@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
-from strandline._scans.arrays import alike_names, parts_of
+from strandline._scans.arrays import alike_names, parts_of, replaced
 from strandline._sending import duck
 
 if TYPE_CHECKING:
@@ -55,6 +56,16 @@ def _is_infinite(cells: pa.Array) -> bool:
     return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
 
 
+def _lacks_keys(kind: pa.DataType) -> bool:
+    """Return whether a type is a map with keys of the type null. Some functions of pyarrow abort the process on it."""
+    return bool(pa.types.is_map(kind) and pa.types.is_null(kind.key_type))
+
+
+def _with_text_keys(maps: pa.Array) -> pa.Array:
+    cells: list[Any] = [[] if is_valid else None for is_valid in maps.is_valid().to_pylist()]
+    return pa.array(cells, pa.map_(pa.string(), maps.type.item_type))
+
+
 def _narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
     """Return a type with 64 bits in place of each HUGEINT."""
     if kind.id == "hugeint":
@@ -69,13 +80,22 @@ def _narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
     return of
 
 
+def durations(column: str, advice: str, cells: Any) -> pa.Array:
+    """Convert intervals, unless one has months."""
+    intervals = cells.to_pylist()
+    if any(it and it.months for it in intervals):
+        raise PipelineError(f"column {column!r} has intervals with months, which {advice}")
+    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
+    return pa.array(micros, pa.duration("us"))
+
+
 def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     """Return the rows of a relation, unless their export would change them."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):
         for sentence in duck.wrong_exports(column, kind):
             raise PipelineError(sentence)
-    table = pa.table(relation)
+    table = replaced(pa.table(relation), _lacks_keys, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
             sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB knows"
@@ -84,4 +104,9 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
         return table
     # The sum of integers has 128 bits, which Protobuf lacks.
     fields = [it.with_type(_narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
-    return table.cast(pa.schema(fields))
+    table = table.cast(pa.schema(fields))
+    for at, name in enumerate(table.column_names):
+        convert = partial(durations, name, "Protobuf lacks: cast it to VARCHAR")
+        column = replaced(table.select([at]), pa.types.is_interval, convert)
+        table = table.set_column(at, column.field(0), column[0])
+    return table

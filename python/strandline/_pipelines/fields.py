@@ -16,7 +16,7 @@ from strandline._sending.frames import written
 from strandline._strandline import _join_types
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
 # The names of the fields that lead to a value within objects and lists.
 Path = tuple[str, ...]
@@ -41,7 +41,7 @@ def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
     for field in fields:
         yield prefix + field.name
         kind = field.type
-        while pa.types.is_list(kind):
+        while pa.types.is_list(kind) or pa.types.is_large_list(kind):
             kind = kind.value_type
         if pa.types.is_struct(kind):
             yield from paths(kind, f"{prefix}{field.name}.")
@@ -102,7 +102,7 @@ def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
     if pa.types.is_struct(cells.type):
         for name, part in zip(cells.type.names, parts_of(cells), strict=True):
             yield from leaves(part, (*path, name))
-    elif pa.types.is_list(cells.type):
+    elif pa.types.is_list(cells.type) or pa.types.is_large_list(cells.type):
         yield from leaves(cells.flatten(), path)
     else:
         yield path, cells
@@ -140,20 +140,11 @@ def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> p
             return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
         if pa.types.is_list(kind):
             return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
+        if pa.types.is_large_list(kind):
+            return pa.large_list(kind.value_field.with_type(changed(kind.value_type, path)))
         return leaf if path in chosen else kind
 
     return pa.schema(changed(pa.struct(fields), ()))
-
-
-def as_text(kind: pa.DataType, is_chosen: Callable[[pa.DataType], bool] = pa.types.is_null) -> pa.DataType:
-    """Return a type with text for each chosen part: by default those that have had no value, as a scan shows them."""
-    if pa.types.is_struct(kind):
-        return pa.struct([it.with_type(as_text(it.type, is_chosen)) for it in kind])
-    if pa.types.is_list(kind):
-        return pa.list_(kind.value_field.with_type(as_text(kind.value_type, is_chosen)))
-    if pa.types.is_large_list(kind):
-        return pa.large_list(kind.value_field.with_type(as_text(kind.value_type, is_chosen)))
-    return pa.string() if is_chosen(kind) else kind
 
 
 def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:

@@ -14,7 +14,6 @@ from strandline import errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
 from strandline._pipelines.fields import (
     as_inferred,
-    as_text,
     column_names,
     concat,
     conformed,
@@ -264,7 +263,8 @@ class Reader:
             for reason in reasons:
                 self._leave_out(f"{reason}: give the input a schema")
             # A scan of JSON has no decimals, which are the join of int64 and uint64.
-            fields = pa.schema(as_text(both, pa.types.is_decimal))
+            wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
+            fields = retyped(pa.schema(both), wide, pa.string())
             if changed := [it.name for it in fields if it not in list(self.fields)]:
                 LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields

@@ -15,8 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._optional import needs
-from strandline._pipelines.duck import for_sql, of_relation
-from strandline._pipelines.fields import as_text, concat, conformed
+from strandline._pipelines import untyped
+from strandline._pipelines.duck import durations, for_sql, of_relation
+from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import OWN, TIME, floor, visible
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.times import millis_of
@@ -27,6 +28,7 @@ from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from strandline._pipelines.fields import Path
     from strandline._pipelines.grid import Grid
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
@@ -53,7 +55,9 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
     for at, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
-            table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))
+            table = table.set_column(
+                at, field.name, durations(field.name, 'polars lacks: pass frame="pyarrow"', table[at])
+            )
     frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
 
@@ -66,14 +70,6 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
         if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
             return pa.array(cells)
     return pa.array([it if it is None or isinstance(it, str) else written(it) for it in cells], pa.large_string())
-
-
-def _durations(column: str, intervals: list[Any]) -> pa.Array:
-    """Convert DuckDB's intervals, which polars lacks."""
-    if any(it and it.months for it in intervals):
-        raise PipelineError(f'column {column!r} has intervals with months, which polars lacks: pass frame="pyarrow"')
-    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
-    return pa.array(micros, pa.duration("us"))
 
 
 def to_table(
@@ -135,8 +131,8 @@ class Query:
         self.spec = spec
         self._connection: Any = None
         self._has_ends = False
-        # The inputs and columns without a type that the query has needed as text.
-        self._texts: list[tuple[str, str]] = []
+        # The parts without a type that the query has needed as text.
+        self._texts: list[Path] = []
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
@@ -206,21 +202,20 @@ class Query:
 
     def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
-        untyped = [
-            (name, it.name) for name, table in inputs.items() for it in table.schema if as_text(it.type) != it.type
-        ]
-        if not untyped:
+        if not (parts := untyped.untyped_parts(inputs)):
             return self._converted(self._run(inputs))
+        form, has_texts = self.spec.value_format, False
         try:
             results = self._converted(self._run(inputs))
-        except self._failures():
-            if (found := self._with_fewest_texts(inputs, untyped)) is None:
+        except self._failures() as error:
+            if (found := self._with_fewest_texts(inputs, parts)) is None:
+                if isinstance(error, mistakes()):
+                    error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
                 raise
-            results = found
-        if self.spec.value_format == "json":
+            results, has_texts = found, True
+        if form == "json":
             return results
-        # The schema of the output must not fix them as text.
-        return {topic: _without_types(table, {it for _, it in untyped}) for topic, table in results.items()}
+        return {topic: untyped.without_types(table, inputs, has_texts, form) for topic, table in results.items()}
 
     def _failures(self) -> tuple[type[BaseException], ...]:
         """Return the errors after which the query is tried with other types. A function may raise any."""
@@ -228,33 +223,20 @@ class Query:
         of_functions = (Exception, *([polars.exceptions.PanicException] if polars else []))
         return of_functions if self.spec.sql is None else mistakes()
 
-    def _with_fewest_texts(
-        self, inputs: dict[str, pa.Table], untyped: list[tuple[str, str]]
-    ) -> dict[str, pa.Table] | None:
-        """Return the results with text for only those untyped columns that need it; `None` if the query still fails."""
+    def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
+        """Return the results with text for only those untyped parts that need it; `None` if the query still fails."""
 
-        def attempt(texts: list[tuple[str, str]]) -> dict[str, pa.Table] | None:
-            typed = {}
-            for name, table in inputs.items():
-                fields = [it.with_type(as_text(it.type)) if (name, it.name) in texts else it for it in table.schema]
-                typed[name] = conformed(table, pa.schema(fields))
+        def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
+            typed = untyped.with_texts(inputs, texts)
             with suppress(*self._failures()):
                 return self._converted(self._run(typed))
             return None
 
         if self.has_side_effects:
-            return attempt(untyped)
-        if self._texts and (results := attempt(self._texts)) is not None:
+            return attempt(parts)
+        if (known := sorted({*self._texts} & {*parts})) and (results := attempt(known)) is not None:
             return results
-        for texts in [untyped, *([it] for it in untyped if len(untyped) > 1)]:
-            if (results := attempt(texts)) is not None:
-                break
-        else:
-            return None
-        for column in [*texts]:
-            if (fewer := [it for it in texts if it != column]) and (found := attempt(fewer)) is not None:
-                texts, results = fewer, found
-        self._texts = texts
+        self._texts, results = untyped.fewest_texts(parts, attempt) or ([], None)
         return results
 
     def _converted(self, results: Any) -> dict[str, pa.Table]:
@@ -356,11 +338,3 @@ def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
     starts = pc.unique(table["window_start"])
     ends = pa.array([grid.end(start) for start in starts.cast(pa.int64()).to_pylist()], starts.type)
     return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))
-
-
-def _without_types(table: pa.Table, names: set[str]) -> pa.Table:
-    """Give the type null to those of these columns that have no value."""
-    is_empty = {name: table[name].null_count == table.num_rows for name in names if name in table.column_names}
-    return conformed(
-        table, pa.schema([it.with_type(pa.null()) if is_empty.get(it.name) else it for it in table.schema])
-    )

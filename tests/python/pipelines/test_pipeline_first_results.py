@@ -1,0 +1,108 @@
+"""The types of a first result with missing values neither stop later results nor change them in silence."""
+
+import datetime as dt
+from collections.abc import Iterator
+from typing import Any
+
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.pipelines import pipeline, written
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def run_each(cluster: sl.Cluster, query: Any, cells: list[Any], **options: Any) -> None:
+    for cell in cells:
+        with cluster.producer() as producer:
+            producer.send("in", {"n": 1, "x": cell})
+        pipeline(cluster, query, inputs={"events": "in"}, window=None, **options).run(until="end")
+
+
+def decoded(cluster: sl.Cluster) -> Any:
+    return cluster.topic("out").to_pyarrow(value="schema")["y"].to_pylist()
+
+
+def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -> None:
+    calls = []
+
+    def query(events: pl.DataFrame) -> Any:
+        calls.append(events)
+        part = pl.col("x").struct.field
+        return events.select(part("a").str.to_uppercase(), part("b").fill_null(0))
+
+    run_each(cluster, query, [dict.fromkeys(["a", "b", *map(str, range(200))]), {"a": "eur", "b": 2}])
+    assert written(cluster, column="b") == [0, 2]
+    assert len(calls) < 50
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.parametrize(
+    ("change", "cells", "expected"),
+    [(lambda it: it.round(1), [None, 2.54], 2.5), (lambda it: it.str[0], [[], ["a"]], "a")],
+    ids=["text", "nan"],
+)
+def test_a_computed_column_without_values_fixes_no_type(
+    cluster: sl.Cluster, form: str, change: Any, cells: list[Any], expected: object
+) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return events[["n"]].assign(y=change(events.x))
+
+    run_each(cluster, query, [*cells, cells[0]], value_format=form)
+    assert decoded(cluster) == [None, expected, None]
+
+
+def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
+    def query(events: pl.DataFrame) -> Any:
+        return events.select(pl.col("x").round(1))
+
+    with pytest.raises(pl.exceptions.InvalidOperationError) as caught:
+        run_each(cluster, query, [None])
+    assert "type null: events.x" in str(vars(caught.value)["__notes__"])
+
+
+@pytest.mark.parametrize(
+    ("column", "key", "cells", "count"),
+    [
+        ("coalesce(x, 0)", "y", [None, 7, None], 1),
+        ("coalesce(x, 0)", ["y"], [None, 7, None], 0),
+        ("coalesce(x, 0)::BIGINT", "y", [None, 7, None], 0),
+        ("x", "y", [None, "a", None], 0),
+        ("x", ["y"], [{"a": 1}, {"a": 1, "b": 2}, {"a": 1}], 1),
+    ],
+    ids=str,
+)
+def test_a_key_that_gets_other_bytes_is_logged(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, column: str, key: Any, cells: list[Any], count: int
+) -> None:
+    run_each(cluster, f"SELECT n, {column} AS y FROM events", cells, key=key)
+    keys = cluster.topic("out").to_pyarrow()["key"].to_pylist()
+    assert caplog.text.count("other bytes and partitions") == count == (keys[0] != keys[2])
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_a_map_may_have_had_no_keys(cluster: sl.Cluster, form: str) -> None:
+    run_each(cluster, 'SELECT histogram(x) AS y FROM events GROUP BY "offset"', [None, "a"], value_format=form)
+    assert decoded(cluster) == [[] if form == "protobuf" else None, [("a", 1)]]
+
+
+def test_intervals_are_durations_in_protobuf(cluster: sl.Cluster) -> None:
+    query = "SELECT {'a': to_hours(x), 'b': [to_days(1)]} AS y FROM events"
+    run_each(cluster, query, [25], value_format="protobuf")
+    assert decoded(cluster) == [{"a": dt.timedelta(hours=25), "b": [dt.timedelta(days=1)]}]
+    with pytest.raises(sl.PipelineError, match="'y' has intervals with months"):
+        run_each(cluster, query.replace("days", "months"), [1], value_format="protobuf")
+
+
+def test_the_error_for_a_repeated_field_asks_for_a_list(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send_table("out", pa.table({"y": [["a"]]}), value_format="protobuf")
+        with pytest.raises(ValueError, match="a list of string"):
+            producer.send_table("out", pa.table({"y": ["a"]}), value_format="protobuf")
