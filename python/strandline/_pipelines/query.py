@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import re
 import sys
 from collections import Counter
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
 
+LOG = logging.getLogger("strandline")
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
 # Marks a column of text that is written as the JSON that it is.
 _JSON = {"ARROW:extension:name": "arrow.json"}
@@ -133,6 +135,7 @@ class Query:
         self._has_ends = False
         # The parts without a type that the query has needed as text.
         self._texts: list[Path] = []
+        self._logged: set[Path] = set()
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
@@ -204,6 +207,7 @@ class Query:
         """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
         if not (parts := untyped.untyped_parts(inputs)):
             return self._converted(self._run(inputs))
+        self._log_untyped_columns(inputs, parts)
         form, has_texts = self.spec.value_format, False
         try:
             results = self._converted(self._run(inputs))
@@ -215,7 +219,38 @@ class Query:
             results, has_texts = found, True
         if form == "json":
             return results
-        return {topic: untyped.without_types(table, inputs, has_texts, form) for topic, table in results.items()}
+        if form == "avro" and any(
+            untyped.is_short_decimal(it.type) for table in results.values() for it in table.schema
+        ):
+            names = self._later_doubles(inputs, parts, self._texts if has_texts else []) - self.spec.key_names()
+            results = {topic: untyped.with_doubles(table, names) for topic, table in results.items()}
+        # A JSON Schema that cannot change would make text of null.
+        has_nan = "pandas" in self.kinds.values() and form != "json-schema"
+        return {topic: untyped.without_types(table, inputs, has_texts, has_nan) for topic, table in results.items()}
+
+    def _later_doubles(self, inputs: dict[str, pa.Table], parts: list[Path], texts: list[Path]) -> set[str]:
+        """Return the columns of an SQL result that are doubles as soon as an untyped part has fractions.
+
+        Until then, `coalesce(part, 0.0)` is a decimal of two digits, which no version of an Avro schema can widen.
+        """
+        names: set[str] = set()
+        if self.spec.sql is None or self.has_side_effects:
+            return names
+        empty = untyped.with_type({name: it[:0] for name, it in inputs.items()}, [*{*texts} & {*parts}], pa.string())
+        for part in (it for it in parts if it[-1].lower() in self.spec.sql.words):
+            # The query need not work on numbers, nor without rows.
+            with suppress(Exception):
+                [result] = self._converted(self._run(untyped.with_type(empty, [part], pa.float64()))).values()
+                names |= {it.name for it in result.schema if it.type == pa.float64()}
+        return names
+
+    def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
+        """Log once for each column that pandas gets as objects: they compare and compute unlike its later type."""
+        columns = {it for it in parts if self.kinds.get(it[0]) == "pandas" and len(inputs[it[0]])} - self._logged
+        if new := sorted(it for it in columns if pa.types.is_null(inputs[it[0]][it[1]].type)):
+            self._logged |= {*new}
+            found = "pandas gets None, so a result may differ from that of a backfill"
+            LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
 
     def _failures(self) -> tuple[type[BaseException], ...]:
         """Return the errors after which the query is tried with other types. A function may raise any."""
@@ -227,7 +262,7 @@ class Query:
         """Return the results with text for only those untyped parts that need it; `None` if the query still fails."""
 
         def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
-            typed = untyped.with_texts(inputs, texts)
+            typed = untyped.with_type(inputs, texts, pa.string())
             with suppress(*self._failures()):
                 return self._converted(self._run(typed))
             return None

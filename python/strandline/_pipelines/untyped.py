@@ -5,13 +5,13 @@ Neither type is known to be right, so it must reach no other part, and must not 
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
 from strandline._pipelines.fields import conformed, retyped
 from strandline._pipelines.times import is_text
-from strandline._sending.frames import had_nan
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -36,10 +36,10 @@ def untyped_parts(inputs: Tables) -> list[Path]:
     return [path for name, table in inputs.items() for path in within(pa.struct(table.schema), (name,))]
 
 
-def with_texts(inputs: Tables, parts: list[Path]) -> Tables:
-    """Return the inputs with text for these parts."""
+def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
+    """Return the inputs with a type for these parts."""
     return {
-        name: conformed(table, retyped(table.schema, {it[1:] for it in parts if it[0] == name}, pa.string()))
+        name: conformed(table, retyped(table.schema, {it[1:] for it in parts if it[0] == name}, kind))
         for name, table in inputs.items()
     }
 
@@ -65,19 +65,35 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
     return texts, results
 
 
-def without_types(result: pa.Table, inputs: Tables, has_texts: bool, value_format: str) -> pa.Table:
-    """Give the type null to the columns without a value whose type may come from an untyped part of the inputs."""
+def without_types(result: pa.Table, inputs: Tables, has_texts: bool, has_nan: bool) -> pa.Table:
+    """Give the type null to the columns without a value whose type may come from an untyped part of the inputs.
+
+    The query got such parts as text if it `has_texts`. With `has_nan`, NaN and NaT are missing values of any type.
+    """
     untyped = {path[1] for path in untyped_parts(inputs)}
     given = {name for table in inputs.values() for name in table.column_names}
 
     def is_provisional(field: pa.Field) -> bool:
         if field.name in given:
             return field.name in untyped
-        # pandas has NaN for a missing value of any type. A JSON Schema that cannot change would make text of null.
-        return (has_texts and is_text(field.type)) or (had_nan(field) and value_format != "json-schema")
+        may_be_nan = pa.types.is_floating(field.type) or pa.types.is_temporal(field.type)
+        return (has_texts and is_text(field.type)) or (has_nan and may_be_nan)
 
     empty = {it.name for it in result.schema if result[it.name].null_count == len(result) and is_provisional(it)}
     return conformed(result, pa.schema([it.with_type(pa.null()) if it.name in empty else it for it in result.schema]))
+
+
+def is_short_decimal(kind: pa.DataType) -> bool:
+    """Return whether a type has decimals whose digits a double keeps."""
+    return bool(pa.types.is_decimal(kind) and kind.precision <= sys.float_info.dig)
+
+
+def with_doubles(result: pa.Table, names: set[str]) -> pa.Table:
+    """Make doubles of the short decimals in these columns. Only a cast of their text gives the nearest ones."""
+    for at, field in enumerate(result.schema):
+        if field.name in names and is_short_decimal(field.type):
+            result = result.set_column(at, field.name, result[at].cast(pa.string()).cast(pa.float64()))
+    return result
 
 
 def advice(parts: list[Path]) -> str:

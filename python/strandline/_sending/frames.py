@@ -167,11 +167,6 @@ class _Columns:
         return [json.loads(text) if text is not None and text.startswith('"') else text for text in texts]
 
 
-def had_nan(column: pyarrow.Field) -> bool:
-    """Return whether the nulls of an exported column were NaN in pandas."""
-    return (column.metadata or {}).get(_CELLS.encode()) == b"nan"
-
-
 def checked(data: object) -> object:
     """Return a scan with the columns that fit all its values, as for a query, and any other table as it is."""
     return reading.Exported(reading.for_queries(data._native), True) if isinstance(data, Scan) else data

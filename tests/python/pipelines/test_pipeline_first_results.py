@@ -2,6 +2,7 @@
 
 import datetime as dt
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import pandas as pd
@@ -11,6 +12,8 @@ import pytest
 
 import strandline as sl
 from support.pipelines import pipeline, written
+
+MOMENT = "2026-01-01T00:00:00.123456+01:00"
 
 
 @pytest.fixture
@@ -46,8 +49,12 @@ def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize(
     ("change", "cells", "expected"),
-    [(lambda it: it.round(1), [None, 2.54], 2.5), (lambda it: it.str[0], [[], ["a"]], "a")],
-    ids=["text", "nan"],
+    [
+        (lambda it: it.round(1), [None, 2.54], 2.5),
+        (lambda it: it.str[0], [[], ["a"]], "a"),
+        (pd.to_datetime, [None, MOMENT], pd.Timestamp(MOMENT)),
+    ],
+    ids=["text", "nan", "nat"],
 )
 def test_a_computed_column_without_values_fixes_no_type(
     cluster: sl.Cluster, form: str, change: Any, cells: list[Any], expected: object
@@ -57,6 +64,29 @@ def test_a_computed_column_without_values_fixes_no_type(
 
     run_each(cluster, query, [*cells, cells[0]], value_format=form)
     assert decoded(cluster) == [None, expected, None]
+
+
+@pytest.mark.parametrize(
+    ("column", "later", "expected"),
+    [
+        ("coalesce(x, 0.3)", 12.55, [0.3, 12.55]),
+        ("coalesce(x, 0.0)", 125, [0, 125]),
+        ("coalesce(x, 0.3)::DECIMAL(9, 2)", 12.55, [Decimal("0.30"), Decimal("12.55")]),
+    ],
+)
+def test_a_literal_fixes_no_digits(cluster: sl.Cluster, column: str, later: float, expected: list[Any]) -> None:
+    run_each(cluster, f"SELECT {column} AS y FROM events", [None, later], value_format="avro")
+    assert decoded(cluster) == expected
+
+
+def test_a_column_that_pandas_gets_without_a_type_is_logged(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return events[events.x != 1][["n"]]
+
+    run_each(cluster, query, [None, 1, None])
+    assert caplog.text.count("type null: events.x") == 1
 
 
 def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
