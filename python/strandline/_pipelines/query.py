@@ -224,8 +224,8 @@ class Query:
         ):
             names = self._later_doubles(inputs, parts, self._texts if has_texts else []) - self.spec.key_names()
             results = {topic: untyped.with_doubles(table, names) for topic, table in results.items()}
-        # A JSON Schema that cannot change would make text of null.
-        has_nan = "pandas" in self.kinds.values() and form != "json-schema"
+        # For null, Protobuf would lack the field, and a JSON Schema that cannot change would have text.
+        has_nan = "pandas" in self.kinds.values() and form == "avro"
         return {topic: untyped.without_types(table, inputs, has_texts, has_nan) for topic, table in results.items()}
 
     def _later_doubles(self, inputs: dict[str, pa.Table], parts: list[Path], texts: list[Path]) -> set[str]:

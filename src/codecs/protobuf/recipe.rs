@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array};
-use arrow_schema::{DataType, Field, Fields};
+use arrow_schema::{DataType, Field, FieldRef, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{SchemaKey, put_prefix};
@@ -27,14 +27,14 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::given::{
-    NAN, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged, merged_field,
-    merged_for_field, merged_part, written_as,
+    NAN, for_new_field, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
+    merged_field, merged_for_field, merged_part, written_as,
 };
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::types::{Special, special};
 use crate::protobuf::write::{Put, Write, fits, message, put};
-use crate::results::needed_fields;
+use crate::results::is_untyped;
 use crate::write_cells::{Entries, widest};
 use crate::{WritesRows, check_registers};
 use strandline_columns::types::{absent_id, flat, item_of};
@@ -65,7 +65,9 @@ impl ProtobufRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
         let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        let needed = needed_fields(&fields, merged);
+        // A result without any value gets fields too, so that a scan has columns.
+        let needs_field = |it: &&FieldRef| !is_untyped(it) || fields.iter().all(|it| is_untyped(it));
+        let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
         let named = named(&needed);
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
@@ -88,11 +90,16 @@ impl ProtobufRecipe {
                 }
                 let history = registry.history(&subject).await.map_err(Error::from)?;
                 let known = schema.message_at(&path).map_or(&[][..], |(_, message)| &message.fields);
-                let typed = needed_fields(&fields, merged_for_field);
-                let of_field = |name: &str| typed.find(name).filter(|_| known.iter().any(|it| it.name == name));
+                let typed: Vec<DataType> = fields
+                    .iter()
+                    .filter(needs_field)
+                    .map(|it| for_new_field(it, merged_for_field(it.data_type())))
+                    .collect();
+                let exists = |name: &str| known.iter().any(|it| it.name == name);
                 let named: Vec<_> = named
                     .iter()
-                    .map(|(name, new)| (*name, of_field(name).map_or(*new, |(_, it)| it.data_type())))
+                    .zip(&typed)
+                    .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                     .collect();
                 let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
                 (path, next.map_err(Error::Invalid)?)
@@ -158,7 +165,7 @@ fn compile_message(
         let (name, kind) = (column.name(), flat(column.data_type()));
         let field = schema.fields(scope, message).find(|field| field.name == *name);
         let top = top.unwrap_or(column);
-        if field.is_none() && is_result(top) && merged(&kind).is_null() {
+        if field.is_none() && is_untyped(column) {
             continue;
         }
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;

@@ -46,15 +46,21 @@ def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -
     assert len(calls) < 50
 
 
-@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_a_column_of_nan_has_its_protobuf_field_at_once(cluster: sl.Cluster) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return events[["n"]].assign(y=float("nan"))
+
+    run_each(cluster, query, [None], value_format="protobuf")
+    assert decoded(cluster) == [None]
+
+
 @pytest.mark.parametrize(
-    ("change", "cells", "expected"),
+    ("form", "change", "cells", "expected"),
     [
-        (lambda it: it.round(1), [None, 2.54], 2.5),
-        (lambda it: it.str[0], [[], ["a"]], "a"),
-        (pd.to_datetime, [None, MOMENT], pd.Timestamp(MOMENT)),
+        *((form, lambda it: it.round(1), [None, 2.54], 2.5) for form in ("avro", "protobuf")),
+        *((form, pd.to_datetime, [None, MOMENT], pd.Timestamp(MOMENT)) for form in ("avro", "protobuf")),
+        ("avro", lambda it: it.str[0], [[], ["a"]], "a"),
     ],
-    ids=["text", "nan", "nat"],
 )
 def test_a_computed_column_without_values_fixes_no_type(
     cluster: sl.Cluster, form: str, change: Any, cells: list[Any], expected: object

@@ -204,31 +204,14 @@ def in_polars(events: pl.DataFrame) -> Any:
 
 @pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
 @pytest.mark.parametrize(
-    ("empty", "full"),
-    [
-        ([], ["a"]),
-        ({"a": 1, "b": None}, {"a": 1, "b": 0.5}),
-        ({"a": 1, "b": None}, {"a": 1, "b": {"c": True}}),
-        ({"c": {"a": 1, "b": None}}, {"c": {"a": 1, "b": 2}}),
-        ([{"a": 1, "b": None}], [{"a": 1, "b": 2}]),
-    ],
-    ids=str,
-)
-def test_a_part_gets_its_protobuf_field_with_its_first_value(
-    cluster: sl.Cluster, query: Any, empty: Any, full: Any
-) -> None:
-    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
-    for cell in (empty, full, empty):
-        with cluster.producer() as producer:
-            producer.send("in", {"n": 1, "x": cell})
-        made.run(until="end")
-    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty, full, empty]
-
-
-@pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
-@pytest.mark.parametrize(
     ("empty", "full", "text"),
-    [([], [1], ["1"]), ([], [{"a": 1}], ['{"a":1}']), ({"b": None}, {"b": 0.5}, {"b": "0.5"})],
+    [
+        ([], [1], ["1"]),
+        ([], [{"a": 1}], ['{"a":1}']),
+        ({"b": None}, {"b": 0.5}, {"b": "0.5"}),
+        ({"a": 1, "b": None}, {"a": 1, "b": 2}, {"a": 1, "b": "2"}),
+        ([{"a": 1, "b": None}], [{"a": 1, "b": {"c": True}}], [{"a": 1, "b": '{"c":true}'}]),
+    ],
     ids=str,
 )
 def test_a_part_that_got_a_protobuf_field_of_text_takes_its_json(
@@ -238,6 +221,7 @@ def test_a_part_that_got_a_protobuf_field_of_text_takes_its_json(
     with cluster.producer() as producer:
         producer.send("in", {"n": 1, "x": empty}).result()
         made.run(until="end")
+        assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty]
         producer.send("in", {"n": 1, "x": full})
     with pytest.warns(UserWarning, match="is text"):
         made.run(until="end")
