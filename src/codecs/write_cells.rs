@@ -54,6 +54,19 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
     if column.data_type() == kind {
         return Ok(column.clone());
     }
+    // Arrow's cast would do the same, but `pip install .` does not optimize it.
+    match (column.data_type(), kind) {
+        (DataType::Int32, DataType::Int64) => {
+            return Ok(Arc::new(column.as_primitive::<Int32Type>().unary::<_, Int64Type>(i64::from)));
+        }
+        (DataType::Float32, DataType::Float64) => {
+            return Ok(Arc::new(column.as_primitive::<Float32Type>().unary::<_, Float64Type>(f64::from)));
+        }
+        (DataType::Utf8View, DataType::LargeUtf8) => {
+            return Ok(Arc::new(LargeStringArray::from_iter(column.as_string_view())));
+        }
+        _ => {}
+    }
     if !has_union(kind) {
         return cast_with_options(column, kind, &CastOptions { safe: false, ..CastOptions::default() });
     }
@@ -88,7 +101,7 @@ pub(crate) fn is_null(column: &ArrayRef, row: usize) -> bool {
     match column.data_type() {
         DataType::Null => true,
         DataType::Union(..) => is_null_in_union(column, row),
-        _ => column.is_null(row),
+        _ => column.as_ref().nulls().is_some_and(|nulls| nulls.is_null(row)),
     }
 }
 
