@@ -2,6 +2,7 @@
 //!
 //! Such a part is written as null if the schema has its field. A new field has the type null if a later version can widen
 //! that. Otherwise a whole column gets no field until its first value, if one can be added then, and any other part gets text.
+//! Protobuf has placeholders instead, which a later version can always replace.
 
 use arrow_schema::Field;
 use strandline_columns::types::children;
@@ -24,13 +25,13 @@ pub async fn written_columns(
 ) -> Result<Vec<(usize, Field)>, Error> {
     let settings = registry.settings();
     if !columns.iter().any(|(_, it)| is_result(it) && has_null(it))
-        || kind != SchemaType::Protobuf && settings.registers && !fixes_types(registry, topic).await
+        || kind == SchemaType::Protobuf
+        || settings.registers && !fixes_types(registry, topic).await
     {
         return Ok(columns);
     }
     columns.iter_mut().for_each(|(_, it)| set_null_as_text(it));
-    // The fields of Protobuf depend on the message, which its recipe chooses.
-    if kind == SchemaType::Protobuf || columns.iter().all(|(_, it)| is_untyped(it)) {
+    if columns.iter().all(|(_, it)| is_untyped(it)) {
         return Ok(columns);
     }
     let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;

@@ -10,17 +10,18 @@ use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
-use crate::given::may_be_text;
+use crate::given::{is_result, may_be_text};
+use crate::protobuf::placeholder::{is_placeholder, mark, values_of};
 use crate::protobuf::types::special;
-use strandline_columns::types::{flat, item_of, pair_of};
+use strandline_columns::types::{flat, pair_of};
 
 /// The names and types of a frame's columns, or of a struct's fields.
 pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 
 /// Returns the names of columns, each with the type that a new field would get.
 pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
-    let mut added = Added { syntax: Syntax::Proto3, imports: Vec::new() };
     let columns = fields.iter().map(|field| {
+        let mut added = Added { syntax: Syntax::Proto3, takes_null: is_result(field), imports: Vec::new() };
         let (name, kind) = (field.name().as_str(), field.data_type());
         let is_text = may_be_text(field) && field_type(&mut Message::default(), name, kind, &mut added).is_err();
         (name, if is_text { &DataType::Utf8 } else { kind })
@@ -37,19 +38,21 @@ pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str
 /// What new fields depend on, and what they need.
 struct Added {
     syntax: Syntax,
+    takes_null: bool,
     imports: Vec<&'static str>,
 }
 
 /// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
-/// `history` has the earlier versions.
+/// `history` has the earlier versions. With `takes_null`, the type null gets a placeholder.
 pub(crate) fn extended(
     schema: &ProtoSchema,
     path: &[usize],
     columns: &Columns<'_>,
     history: &[Arc<Parsed>],
+    takes_null: bool,
 ) -> Result<String, String> {
     let mut file = schema.written().clone();
-    let mut added = Added { syntax: file.syntax.clone(), imports: Vec::new() };
+    let mut added = Added { syntax: file.syntax.clone(), takes_null, imports: Vec::new() };
     let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
@@ -58,14 +61,12 @@ pub(crate) fn extended(
         let Some(Found::Message(message)) = schema.get(&scope) else { continue };
         let mut new = Vec::new();
         for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
-            let Some(field) = schema.fields(&scope, message).find(|field| field.name == *name) else {
+            let field = schema.fields(&scope, message).find(|field| field.name == *name);
+            let Some(field) = field.filter(|_| kind.is_null() || !is_placeholder(message, name)) else {
                 new.push((name.as_str(), kind));
                 continue;
             };
-            let inner = item_of(kind).map(|item| item.data_type()).or(pair_of(kind).map(|(_, value)| value));
-            if let (DataType::Struct(fields), Some(name)) =
-                (flat(inner.unwrap_or(kind)), message_of(schema, field, &scope))
-            {
+            if let (DataType::Struct(fields), Some(name)) = (values_of(kind), message_of(schema, field, &scope)) {
                 waiting.push((name.to_owned(), owned(&named(&fields))));
             }
         }
@@ -119,7 +120,8 @@ fn add_fields(
     let mut in_json: HashMap<String, String> =
         message.fields.iter().flat_map(|field| json_names(field).map(|name| (name, field.name.clone()))).collect();
     for (name, kind) in columns {
-        if message.fields.iter().any(|field| field.name == *name) {
+        let known = message.fields.iter().position(|field| field.name == *name);
+        if known.is_some() && !is_placeholder(message, name) {
             continue;
         }
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
@@ -127,10 +129,11 @@ fn add_fields(
             let problem = "a field of Protobuf has letters without accents, digits and underscores, and does not begin with a digit";
             return Err(format!("column {name:?}: {problem}: rename it"));
         }
-        if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()) {
+        if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()).filter(|_| known.is_none()) {
             let problem = format!("field {other:?} has the same JSON name, {:?}", json_name(name));
             return Err(format!("column {name:?}: {problem}, which Protobuf does not allow: rename the column"));
         }
+        mark(message, name, kind);
         let (label, kind) = field_type(message, name, kind, added)?;
         let (label, options) = match (&added.syntax, label, &kind) {
             (Syntax::Proto2, None, FieldType::Named(_)) => (Some(Label::Optional), Vec::new()),
@@ -148,7 +151,15 @@ fn add_fields(
         while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
             number = last.checked_add(1).ok_or("its message has no free field number")?;
         }
-        message.fields.push(Field { options, ..Field::new(name, number, label, kind) });
+        let field = Field { options, ..Field::new(name, number, label, kind) };
+        match known.map(|at| &mut message.fields[at]) {
+            None => message.fields.push(field),
+            Some(known) if (known.label, &known.kind) == (field.label, &field.kind) => {}
+            Some(known) => {
+                message.reserved.push((known.number, known.number));
+                *known = field;
+            }
+        }
     }
     Ok(())
 }
@@ -173,6 +184,7 @@ fn field_type(
     let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
     let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
     match flat(kind) {
+        Null if added.takes_null => scalar(Scalar::String),
         Boolean => scalar(Scalar::Bool),
         Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
         Int64 => scalar(Scalar::Int64),

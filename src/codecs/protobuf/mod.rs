@@ -5,6 +5,7 @@
 mod evolve;
 mod fields;
 mod message;
+mod placeholder;
 pub(crate) mod plan;
 pub(crate) mod recipe;
 mod text;
@@ -196,6 +197,7 @@ impl<'s> Input<'s> {
                 let row = columns.first().map_or(0, Cells::len);
                 self.message(bytes, plan, columns, row, depth + 1)?;
             }
+            (Read::Overflow, ..) => return cells.overflow(&self.budget),
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),
             (Read::Json(name), Value::Bytes(bytes), Store::Text(run)) => {
                 run.write(|out| self.cell_json(name, bytes, out, depth + 1))?;

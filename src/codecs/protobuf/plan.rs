@@ -11,6 +11,7 @@ use crate::avro::plan::Targets;
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
 use crate::protobuf::fields::next;
+use crate::protobuf::placeholder::is_placeholder;
 use crate::protobuf::types::{Special, scalar_type, special};
 use strandline_columns::types::{per_second, range_of};
 
@@ -28,6 +29,8 @@ pub(crate) enum Read {
     Message(Box<Plan>),
     /// A message without fields: whether it is there.
     Presence,
+    /// A string that another producer has put into a placeholder, whose column must become one of text.
+    Overflow,
     /// A message as text, by its full name.
     Json(String),
 }
@@ -127,18 +130,22 @@ impl Plan {
                 matches!(read, Read::Scalar(_) | Read::Enum(_) | Read::Name(_)) && !schema.has_presence(scope, field)
             };
             let is_single = !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
+            let read = |kind, cells: &mut Cells| match read(schema, kind, scope, cells) {
+                Err(_) if is_placeholder(message, &field.name) => Ok(Read::Overflow),
+                read => read,
+            };
             let (shape, read) = match (&field.kind, &mut cells.store) {
                 (_, Store::Text(_)) if !is_single => (Shape::Json, Read::Presence),
                 (FieldType::Map(key, value), Store::Map(_, keys, values)) if takes(keys, *key) => {
-                    (Shape::Map(*key), read(schema, value, scope, values)?)
+                    (Shape::Map(*key), read(value, values)?)
                 }
                 (kind, Store::List(_, items)) => {
-                    let read = read(schema, kind, scope, items)?;
+                    let read = read(kind, items)?;
                     (if is_single { Shape::Item { is_plain: is_plain(&read) } } else { Shape::Repeated }, read)
                 }
                 _ if !is_single => return Err(MISFIT),
                 (kind, _) => {
-                    let read = read(schema, kind, scope, cells)?;
+                    let read = read(kind, cells)?;
                     (if is_plain(&read) { Shape::Plain } else { Shape::Optional }, read)
                 }
             };

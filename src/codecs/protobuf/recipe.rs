@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array};
-use arrow_schema::{DataType, Field, FieldRef, Fields};
+use arrow_schema::{DataType, Field, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{SchemaKey, put_prefix};
@@ -27,11 +27,12 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::given::{
-    NAN, for_new_field, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
-    merged_field, merged_for_field, merged_part, written_as,
+    NAN, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged, merged_field,
+    merged_for_field, merged_part, written_as,
 };
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
+use crate::protobuf::placeholder::{is_placeholder, values_of};
 use crate::protobuf::types::{Special, special};
 use crate::protobuf::write::{Put, Write, fits, message, put};
 use crate::results::is_untyped;
@@ -65,10 +66,7 @@ impl ProtobufRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
         let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        // A result without any value gets fields too, so that a scan has columns.
-        let needs_field = |it: &&FieldRef| !is_untyped(it) || fields.iter().all(|it| is_untyped(it));
-        let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
-        let named = named(&needed);
+        let (named, takes_null) = (named(&all), fields.iter().all(|it| is_result(it)));
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
             compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
@@ -89,26 +87,27 @@ impl ProtobufRecipe {
                     Err(misfit) => check_registers(registry, &subject, &misfit)?,
                 }
                 let history = registry.history(&subject).await.map_err(Error::from)?;
-                let known = schema.message_at(&path).map_or(&[][..], |(_, message)| &message.fields);
-                let typed: Vec<DataType> = fields
-                    .iter()
-                    .filter(needs_field)
-                    .map(|it| for_new_field(it, merged_for_field(it.data_type())))
-                    .collect();
-                let exists = |name: &str| known.iter().any(|it| it.name == name);
+                let known = schema.message_at(&path).map(|(_, message)| message);
+                let typed: Vec<DataType> = fields.iter().map(|it| merged_for_field(it.data_type())).collect();
+                let exists = |name: &str| {
+                    known.is_some_and(|known| {
+                        known.fields.iter().any(|it| it.name == name) && !is_placeholder(known, name)
+                    })
+                };
                 let named: Vec<_> = named
                     .iter()
                     .zip(&typed)
                     .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                     .collect();
-                let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
+                let next = extended(schema, &path, &named, &history, takes_null).and_then(|text| latest.changed(text));
                 (path, next.map_err(Error::Invalid)?)
             }
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
                 let empty =
                     ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text = empty.and_then(|empty| extended(&empty, &[0], &named, &[])).map_err(Error::Invalid)?;
+                let text =
+                    empty.and_then(|empty| extended(&empty, &[0], &named, &[], takes_null)).map_err(Error::Invalid)?;
                 let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
                 (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
             }
@@ -169,6 +168,9 @@ fn compile_message(
             continue;
         }
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
+        if is_placeholder(message, name) && !values_of(&merged_part(all, Some(name), &kind)).is_null() {
+            return Err(format!("field {name:?} of message {scope} has no type yet"));
+        }
         let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Enum(_))));
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
@@ -178,7 +180,7 @@ fn compile_message(
         let place = Place { schema, scope, field, is_optional, top };
         let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(write)) => write,
-            _ if is_empty(column) && !is_plain => Write::Nothing,
+            _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => Write::Nothing,
             Ok(None) => {
                 let label = if field.label == Some(Label::Repeated) { "a list of " } else { "" };
                 return Err(format!("column {name:?} is {all}, and its field is {label}{}", field.kind));
@@ -261,13 +263,6 @@ impl Place<'_> {
             _ => match self.single(kind, &column, all)? {
                 None if *all == DataType::Utf8 => {
                     self.single(kind, all, all)?.map(|it| Write::Text(column, Box::new(it)))
-                }
-                // A result's part may have got a field of text before its first value.
-                None if is_result(self.top)
-                    && self.top.data_type().is_nested()
-                    && *kind == FieldType::Scalar(Scalar::String) =>
-                {
-                    self.compile(kind, false, &column, &DataType::Utf8)?
                 }
                 write => write,
             },

@@ -23,6 +23,7 @@ use arrow_schema::{DataType, Fields, TimeUnit};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
 use crate::columns::fieldless;
+use crate::protobuf::placeholder::is_placeholder;
 use strandline_columns::types::{Around, field, list, map, names};
 
 const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
@@ -39,10 +40,14 @@ pub(crate) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fi
 
 fn fields_of<'a>(schema: &'a ProtoSchema, name: &'a str, message: &'a Message, around: &mut Around<&'a str>) -> Fields {
     let column = |one: &'a Field| {
-        let kind = match one.is_repeated() {
-            true => around.inside(1, |around| list(kind_of(schema, &one.kind, name, around))),
-            false => kind_of(schema, &one.kind, name, around),
+        let single = |around: &mut Around<&'a str>| match (is_placeholder(message, &one.name), &one.kind) {
+            (true, FieldType::Map(key, value)) if **value == FieldType::Scalar(Scalar::String) => {
+                map(scalar_type(*key), DataType::Null)
+            }
+            (true, FieldType::Scalar(Scalar::String)) => DataType::Null,
+            (_, kind) => kind_of(schema, kind, name, around),
         };
+        let kind = if one.is_repeated() { around.inside(1, |around| list(single(around))) } else { single(around) };
         field(&one.name, kind)
     };
     // A descriptor may have a name twice.

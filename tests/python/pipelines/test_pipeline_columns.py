@@ -267,7 +267,7 @@ def test_an_output_that_cannot_be_widened_takes_a_first_value(cluster: sl.Cluste
     assert [row["x"] for row in out.rows()] == [None, None, cell, None]
 
 
-@pytest.mark.parametrize("form", ["avro", "json-schema"])
+@pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
 def test_a_column_without_values_reaches_the_next_pipeline(cluster: sl.Cluster, form: str) -> None:
     rows = [{"id": 1, "x": cell} for cell in (None, 5)]
     for row in rows:

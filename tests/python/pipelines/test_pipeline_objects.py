@@ -204,28 +204,25 @@ def in_polars(events: pl.DataFrame) -> Any:
 
 @pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
 @pytest.mark.parametrize(
-    ("empty", "full", "text"),
+    ("empty", "full"),
     [
-        ([], [1], ["1"]),
-        ([], [{"a": 1}], ['{"a":1}']),
-        ({"b": None}, {"b": 0.5}, {"b": "0.5"}),
-        ({"a": 1, "b": None}, {"a": 1, "b": 2}, {"a": 1, "b": "2"}),
-        ([{"a": 1, "b": None}], [{"a": 1, "b": {"c": True}}], [{"a": 1, "b": '{"c":true}'}]),
+        *((None, full) for full in (5, "a", [1], {"a": None})),
+        *(([], full) for full in ([1], ["a"], [{"a": 1}])),
+        ({"b": None}, {"b": 0.5}),
+        ({"a": 1, "b": None}, {"a": 1, "b": []}),
+        ([{"a": 1, "b": None}], [{"a": 1, "b": {"c": True}}]),
     ],
     ids=str,
 )
-def test_a_part_that_got_a_protobuf_field_of_text_takes_its_json(
-    cluster: sl.Cluster, query: Any, empty: Any, full: Any, text: Any
+def test_a_part_without_values_has_a_protobuf_field_and_takes_any_type(
+    cluster: sl.Cluster, query: Any, empty: Any, full: Any
 ) -> None:
     made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
-    with cluster.producer() as producer:
-        producer.send("in", {"n": 1, "x": empty}).result()
+    for cells in ([empty], [empty, full]):
+        with cluster.producer() as producer:
+            producer.send("in", {"n": 1, "x": cells[-1]})
         made.run(until="end")
-        assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty]
-        producer.send("in", {"n": 1, "x": full})
-    with pytest.warns(UserWarning, match="is text"):
-        made.run(until="end")
-    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == [empty, text]
+        assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == cells
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
