@@ -27,7 +27,7 @@ from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Container, Sequence
 
     from strandline._pipelines.fields import Path
     from strandline._pipelines.grid import Grid
@@ -135,6 +135,8 @@ class Query:
         self._has_ends = False
         # The parts without a type that the query has needed as text.
         self._texts: list[Path] = []
+        # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
+        self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
@@ -219,30 +221,35 @@ class Query:
             results, has_texts = found, True
         if form == "json":
             return results
-        if form == "avro" and any(
-            untyped.is_short_decimal(it.type) for table in results.values() for it in table.schema
-        ):
-            names = self._later_doubles(inputs, parts, self._texts if has_texts else []) - self.spec.key_names()
-            results = {topic: untyped.with_doubles(table, names) for topic, table in results.items()}
-        # For null, Protobuf would lack the field, and a JSON Schema that cannot change would have text.
-        has_nan = "pandas" in self.kinds.values() and form == "avro"
-        return {topic: untyped.without_types(table, inputs, has_texts, has_nan) for topic, table in results.items()}
+        typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
+        for topic, table in results.items():
+            if self.spec.sql is None or self.has_side_effects or form == "json-schema":
+                names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
+            else:
+                doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
+                names = {it.name for it in table.schema if it.name in doubles and it.type != pa.float64()}
+            plain = untyped.without_types(table, names, has_texts, typed)
+            results[topic] = untyped.with_doubles(plain, names - self.spec.key_names())
+        return results
 
-    def _later_doubles(self, inputs: dict[str, pa.Table], parts: list[Path], texts: list[Path]) -> set[str]:
+    def _later_doubles(
+        self, inputs: untyped.Tables, parts: list[Path], texts: list[Path], words: Container[str]
+    ) -> set[str]:
         """Return the columns of an SQL result that are doubles as soon as an untyped part has fractions.
 
-        Until then, `coalesce(part, 0.0)` is a decimal of two digits, which no version of an Avro schema can widen.
+        Until then, `sum(part)` and `coalesce(part, 0.0)` are decimals, which no version of a schema can widen.
         """
-        names: set[str] = set()
-        if self.spec.sql is None or self.has_side_effects:
-            return names
-        empty = untyped.with_type({name: it[:0] for name, it in inputs.items()}, [*{*texts} & {*parts}], pa.string())
-        for part in (it for it in parts if it[-1].lower() in self.spec.sql.words):
-            # The query need not work on numbers, nor without rows.
-            with suppress(Exception):
-                [result] = self._converted(self._run(untyped.with_type(empty, [part], pa.float64()))).values()
-                names |= {it.name for it in result.schema if it.type == pa.float64()}
-        return names
+        schemas = [table.schema for table in inputs.values()]
+        if schemas != self._doubles[0]:
+            names, empty = set(), {name: table[:0] for name, table in inputs.items()}
+            empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
+            for part in (it for it in parts if it[-1].lower() in words):
+                # The query need not work on numbers, nor without rows.
+                with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
+                    result = self._run(untyped.with_type(empty, [part], pa.float64()))
+                    names |= {it.name for it in result.schema if it.type == pa.float64()}
+            self._doubles = schemas, names
+        return self._doubles[1]
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
         """Log once for each column that pandas gets as objects: they compare and compute unlike its later type."""

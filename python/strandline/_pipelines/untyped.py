@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from strandline._pipelines.fields import conformed, retyped
+from strandline._pipelines.fields import conformed, leaf_types, retyped
 from strandline._pipelines.times import is_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from strandline._pipelines.fields import Path
 
@@ -23,17 +23,12 @@ Tables = dict[str, pa.Table]
 
 def untyped_parts(inputs: Tables) -> list[Path]:
     """Return the paths of the parts with the type null. Each begins with the name of its input."""
-
-    def within(kind: pa.DataType, path: Path) -> Iterator[Path]:
-        if pa.types.is_struct(kind):
-            for field in kind:
-                yield from within(field.type, (*path, field.name))
-        elif pa.types.is_list(kind) or pa.types.is_large_list(kind):
-            yield from within(kind.value_type, path)
-        elif pa.types.is_null(kind):
-            yield path
-
-    return [path for name, table in inputs.items() for path in within(pa.struct(table.schema), (name,))]
+    return [
+        (name, *path)
+        for name, table in inputs.items()
+        for path, kind in leaf_types(table.schema).items()
+        if pa.types.is_null(kind)
+    ]
 
 
 def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
@@ -65,33 +60,35 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
     return texts, results
 
 
-def without_types(result: pa.Table, inputs: Tables, has_texts: bool, has_nan: bool) -> pa.Table:
-    """Give the type null to the columns without a value whose type may come from an untyped part of the inputs.
+def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str]:
+    """Return the columns of a result that have a type which its library makes of null.
 
-    The query got such parts as text if it `has_texts`. With `has_nan`, NaN and NaT are missing values of any type.
+    polars and DuckDB compute with null as int32. With `has_nan`, pandas' NaN and NaT are missing values of any type.
     """
-    untyped = {path[1] for path in untyped_parts(inputs)}
-    given = {name for table in inputs.values() for name in table.column_names}
+    untyped = {path[1] for path in parts}
+    return {
+        it.name
+        for it in result.schema
+        if (it.name in untyped and it.type == pa.int32())
+        or (has_nan and (pa.types.is_floating(it.type) or pa.types.is_temporal(it.type)))
+    }
 
-    def is_provisional(field: pa.Field) -> bool:
-        if field.name in given:
-            return field.name in untyped
-        may_be_nan = pa.types.is_floating(field.type) or pa.types.is_temporal(field.type)
-        return (has_texts and is_text(field.type)) or (has_nan and may_be_nan)
 
-    empty = {it.name for it in result.schema if result[it.name].null_count == len(result) and is_provisional(it)}
+def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set[str]) -> pa.Table:
+    """Give the type null to those of these columns that have no value; if the query `has_texts`, also to such text.
+
+    The columns that are `typed` in the inputs keep their types.
+    """
+    names = names | {it.name for it in result.schema if has_texts and is_text(it.type)}
+    empty = {name for name in names - typed if result[name].null_count == len(result)}
     return conformed(result, pa.schema([it.with_type(pa.null()) if it.name in empty else it for it in result.schema]))
 
 
-def is_short_decimal(kind: pa.DataType) -> bool:
-    """Return whether a type has decimals whose digits a double keeps."""
-    return bool(pa.types.is_decimal(kind) and kind.precision <= sys.float_info.dig)
-
-
 def with_doubles(result: pa.Table, names: set[str]) -> pa.Table:
-    """Make doubles of the short decimals in these columns. Only a cast of their text gives the nearest ones."""
+    """Make doubles of the decimals in these columns, if that keeps their digits."""
     for at, field in enumerate(result.schema):
-        if field.name in names and is_short_decimal(field.type):
+        if field.name in names and pa.types.is_decimal(field.type) and field.type.precision <= sys.float_info.dig:
+            # Only a cast of their text gives the nearest ones.
             result = result.set_column(at, field.name, result[at].cast(pa.string()).cast(pa.float64()))
     return result
 

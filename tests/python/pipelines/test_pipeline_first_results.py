@@ -85,6 +85,32 @@ def test_a_literal_fixes_no_digits(cluster: sl.Cluster, column: str, later: floa
     assert decoded(cluster) == expected
 
 
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.parametrize("column", ["x * 1", "x * 1.0", "sum(x)", "max(x)", "round(x, 2)", "abs(x)", "x + n - 1"])
+def test_arithmetic_without_values_fixes_no_type(cluster: sl.Cluster, form: str, column: str) -> None:
+    run_each(cluster, f'SELECT "offset" AS o, {column} AS y FROM events GROUP BY ALL', [None, 12.25], value_format=form)
+    assert decoded(cluster) == [None, 12.25]
+
+
+@pytest.mark.parametrize(("column", "later", "field"), [("x", "a", b"\x0a\x01a"), ("x::INT", 5, b"\x08\x05")])
+def test_text_and_casts_keep_the_protobuf_numbers_of_their_columns(
+    cluster: sl.Cluster, column: str, later: object, field: bytes
+) -> None:
+    run_each(cluster, f"SELECT {column} AS x, n FROM events", [None, later], value_format="protobuf")
+    values = cluster.topic("out").to_pyarrow()["value"].to_pylist()
+    assert [it[6:] for it in values] == [b"\x10\x01", field + b"\x10\x01"]
+
+
+@pytest.mark.parametrize(
+    ("cells", "expected"), [([None], [None, "a"]), ([[]], [[], ["a"]]), ([None, 5], [None, "5", "a"])]
+)
+def test_the_text_of_another_producer_in_a_placeholder_is_read(cluster: sl.Cluster, cells: Any, expected: Any) -> None:
+    run_each(cluster, "SELECT x AS y FROM events", cells, value_format="protobuf")
+    with cluster.producer() as producer:
+        producer.send("out", cluster.topic("out").to_pyarrow()["value"][0].as_py() + b"\x0a\x01a")
+    assert decoded(cluster) == expected
+
+
 def test_a_column_that_pandas_gets_without_a_type_is_logged(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
