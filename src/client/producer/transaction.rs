@@ -33,7 +33,11 @@
 //!   - Brokers before Kafka 2.5 only raise the epoch for a producer that initializes as a new one. The EndTxn just before
 //!     shows that no other producer has taken over.
 
+mod answers;
 mod requests;
+mod steps;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
@@ -43,7 +47,6 @@ use strandline_protocol::Str;
 
 use super::partitions::partition::Identity;
 use crate::{ClientError, Result};
-use requests::Calls;
 pub use requests::{Call, Offsets, Request, Response};
 use strandline_network::config::{Backoff, Jitter, ProducerConfig};
 use strandline_network::offsets::Committer;
@@ -387,128 +390,7 @@ impl Transaction {
             _ => None,
         }
     }
-
-    /// Returns the request to send now, if there is one. Its answer must be passed to [`Transaction::answered`].
-    pub(crate) fn next_call(&mut self, now: Duration) -> Option<Call> {
-        self.expire(now);
-        if self.sent.is_some() || now < self.not_before {
-            return None;
-        }
-        let step = self.due()?;
-        let identity = self.identity.unwrap_or(Identity { id: -1, epoch: -1 });
-        let calls = Calls { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
-        let call = match &step {
-            Step::Features => Calls::features(),
-            Step::Init => Calls::init(&self.id, self.timeout_ms, self.identity),
-            Step::AddPartitions(partitions) => calls.add_partitions(partitions),
-            Step::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
-            Step::CommitOffsets => {
-                let GroupOffsets { committer, offsets, .. } = self.current.offsets.front()?;
-                calls.commit_offsets(committer, offsets)
-            }
-            Step::End { committed } => calls.end(*committed),
-        };
-        self.sent = Some((step, now));
-        Some(call)
-    }
-
-    /// Returns when [`Transaction::next_call`] has more to do, unless there is another event before.
-    pub(crate) fn wake_at(&self) -> Option<Duration> {
-        let next = (self.sent.is_none() && self.due().is_some()).then_some(self.not_before);
-        let offsets = self.current.offsets.iter().map(|offsets| offsets.waiting.deadline);
-        self.waiting().map(|waiting| waiting.deadline).into_iter().chain(next).chain(offsets).min()
-    }
-
-    /// Returns the next request.
-    fn due(&self) -> Option<Step> {
-        match self.phase {
-            Phase::Beginning(_) => self.preparation(),
-            Phase::Open if !self.current.to_add.is_empty() => Some(Step::AddPartitions(self.current.to_add.clone())),
-            Phase::Open | Phase::Ending { waiting: Some(_), .. } if !self.current.offsets.is_empty() => {
-                let is_added = self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_added);
-                Some(if is_added { Step::CommitOffsets } else { Step::AddOffsets })
-            }
-            Phase::Ending { committed, waiting: Some(_) } => {
-                Some(Step::End { committed: committed && !self.current.is_examined })
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the next request before a transaction can begin; `None` if it can.
-    fn preparation(&self) -> Option<Step> {
-        match self.to_settle {
-            Some(committed) => Some(Step::End { committed }),
-            None if self.identity.is_some() && !self.is_stale => None,
-            None if !self.knows_protocol => Some(Step::Features),
-            None => Some(Step::Init),
-        }
-    }
-
-    /// Makes the transitions that need no request.
-    fn advance(&mut self) {
-        if self.sent.is_some() {
-            return;
-        }
-        match self.phase {
-            Phase::Beginning(waiting) if self.preparation().is_none() => {
-                (self.phase, self.current) = (Phase::Open, Current::default());
-                self.done(waiting, Ok(()));
-            }
-            Phase::Ending { committed: true, waiting: Some(waiting) }
-                if self.current.failure.is_some() && !self.current.is_examined =>
-            {
-                self.phase = Phase::Open;
-                let error = self.abortable();
-                self.done(waiting, Err(error));
-            }
-            Phase::Ending { .. } if self.current.since.is_none() && self.current.offsets.is_empty() => self.ended(),
-            _ => {}
-        }
-    }
-
-    /// Handles the end of the transaction.
-    fn ended(&mut self) {
-        if let Phase::Ending { committed, waiting } = self.phase {
-            if self.current.has_strays && !self.raises_epoch {
-                (self.to_settle, self.is_stale) = (Some(false), true);
-            }
-            self.current = Current::default();
-            match waiting {
-                Some(waiting) => {
-                    self.phase = Phase::Idle;
-                    self.done(waiting, Ok(()));
-                }
-                None => self.phase = Phase::Ended { committed },
-            }
-        }
-    }
-
-    /// Ends the calls whose time is over.
-    fn expire(&mut self, now: Duration) {
-        let late = |waiting: &Waiting| waiting.deadline <= now;
-        if self.current.offsets.front().is_some_and(|first| late(&first.waiting)) {
-            let error = self.out_of_time();
-            self.fail(error);
-        }
-        let Some(waiting) = self.waiting().filter(late) else { return };
-        let error = self.out_of_time();
-        match &mut self.phase {
-            Phase::Ending { waiting, .. } => *waiting = None,
-            _ => self.phase = Phase::Idle,
-        }
-        self.done(waiting, Err(error));
-    }
-
-    fn out_of_time(&self) -> ClientError {
-        let timeout = || ClientError::timeout(format!("the request for transactional.id {}", self.id), self.max_block);
-        self.last_error.clone().unwrap_or_else(timeout)
-    }
 }
-
-mod answers;
-#[cfg(test)]
-mod tests;
 
 fn not_open() -> ClientError {
     ClientError::invalid("no transaction is open: begin one first")
