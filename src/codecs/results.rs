@@ -47,6 +47,6 @@ pub(crate) fn is_untyped(column: &Field) -> bool {
     is_result(column) && column.data_type().is_null()
 }
 
-fn has_null(field: &Field) -> bool {
+pub(crate) fn has_null(field: &Field) -> bool {
     field.data_type().is_null() || children(field.data_type()).iter().any(|child| has_null(child))
 }

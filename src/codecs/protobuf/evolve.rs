@@ -11,8 +11,9 @@ use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
 use crate::given::{is_result, may_be_text};
-use crate::protobuf::placeholder::{is_placeholder, mark, values_of};
+use crate::protobuf::placeholder::{PREFIX, is_placeholder, mark, values_of};
 use crate::protobuf::types::special;
+use crate::results::has_null;
 use strandline_columns::types::{flat, pair_of};
 
 /// The names and types of a frame's columns, or of a struct's fields.
@@ -20,10 +21,12 @@ pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 
 /// Returns the names of columns, each with the type that a new field would get.
 pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
+    let mut added = Added { syntax: Syntax::Proto3, is_result: false, imports: Vec::new() };
     let columns = fields.iter().map(|field| {
-        let mut added = Added { syntax: Syntax::Proto3, takes_null: is_result(field), imports: Vec::new() };
         let (name, kind) = (field.name().as_str(), field.data_type());
-        let is_text = may_be_text(field) && field_type(&mut Message::default(), name, kind, &mut added).is_err();
+        let is_text = may_be_text(field)
+            && (has_null(field) && !is_result(field)
+                || field_type(&mut Message::default(), name, kind, &mut added).is_err());
         (name, if is_text { &DataType::Utf8 } else { kind })
     });
     columns.collect()
@@ -38,21 +41,21 @@ pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str
 /// What new fields depend on, and what they need.
 struct Added {
     syntax: Syntax,
-    takes_null: bool,
+    is_result: bool,
     imports: Vec<&'static str>,
 }
 
 /// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
-/// `history` has the earlier versions. With `takes_null`, the type null gets a placeholder.
+/// `history` has the earlier versions. `is_result` says that the columns come from a pipeline.
 pub(crate) fn extended(
     schema: &ProtoSchema,
     path: &[usize],
     columns: &Columns<'_>,
     history: &[Arc<Parsed>],
-    takes_null: bool,
+    is_result: bool,
 ) -> Result<String, String> {
     let mut file = schema.written().clone();
-    let mut added = Added { syntax: file.syntax.clone(), takes_null, imports: Vec::new() };
+    let mut added = Added { syntax: file.syntax.clone(), is_result, imports: Vec::new() };
     let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
@@ -184,7 +187,6 @@ fn field_type(
     let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
     let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
     match flat(kind) {
-        Null if added.takes_null => scalar(Scalar::String),
         Boolean => scalar(Scalar::Bool),
         Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
         Int64 => scalar(Scalar::Int64),
@@ -192,7 +194,7 @@ fn field_type(
         UInt64 => scalar(Scalar::Uint64),
         Float16 | Float32 => scalar(Scalar::Float),
         Float64 => scalar(Scalar::Double),
-        Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
+        Null | Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
         Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
         Timestamp(..) => {
             added.imports.push("google/protobuf/timestamp.proto");
@@ -229,6 +231,7 @@ fn field_type(
                 inner.name.push('_');
             }
             add_fields(&mut inner, &named(&fields), &[], added)?;
+            inner.reserved_names.extend((added.is_result && fields.is_empty()).then(|| PREFIX.to_owned()));
             let name = inner.name.clone();
             message.messages.push(inner);
             Ok((None, FieldType::Named(name)))

@@ -1,14 +1,17 @@
-//! The fields for the parts of a pipeline's result that have had no value. Protobuf lacks the type null.
+//! The fields for the columns, and the parts of them, that have had no value. Protobuf lacks the type null.
 //!
 //! A placeholder is a field `NAME` of strings in a message that reserves the name `strandline_untyped_NAME`. Unlike a
 //! comment, that is kept by every registry. The first value removes the reservation in a new version. Text keeps the number
 //! of the field. Any other type gets a new number, which is a compatible change.
+//!
+//! A message without fields that reserves `strandline_untyped_` is for objects that have had no names. So it is read as a
+//! struct, which later versions extend, and not as a boolean.
 
 use arrow_schema::DataType;
 use strandline_columns::types::{flat, item_of, pair_of};
 use strandline_registry::protobuf::Message;
 
-const PREFIX: &str = "strandline_untyped_";
+pub(crate) const PREFIX: &str = "strandline_untyped_";
 
 /// Returns whether the field with this name is a placeholder.
 pub(crate) fn is_placeholder(message: &Message, name: &str) -> bool {

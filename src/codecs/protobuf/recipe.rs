@@ -66,7 +66,7 @@ impl ProtobufRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
         let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        let (named, takes_null) = (named(&all), fields.iter().all(|it| is_result(it)));
+        let (named, of_result) = (named(&all), fields.iter().all(|it| is_result(it)));
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
             compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
@@ -99,7 +99,7 @@ impl ProtobufRecipe {
                     .zip(&typed)
                     .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                     .collect();
-                let next = extended(schema, &path, &named, &history, takes_null).and_then(|text| latest.changed(text));
+                let next = extended(schema, &path, &named, &history, of_result).and_then(|text| latest.changed(text));
                 (path, next.map_err(Error::Invalid)?)
             }
             _ => {
@@ -107,7 +107,7 @@ impl ProtobufRecipe {
                 let empty =
                     ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
                 let text =
-                    empty.and_then(|empty| extended(&empty, &[0], &named, &[], takes_null)).map_err(Error::Invalid)?;
+                    empty.and_then(|empty| extended(&empty, &[0], &named, &[], of_result)).map_err(Error::Invalid)?;
                 let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
                 (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
             }

@@ -68,7 +68,9 @@ fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, aro
                 Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
                 Some(Special::Wrapper(scalar)) => scalar_type(scalar),
                 Some(Special::Json) => DataType::Utf8,
-                None if schema.fields(name, message).next().is_none() => fieldless(DataType::Boolean),
+                None if schema.fields(name, message).next().is_none() && !is_placeholder(message, "") => {
+                    fieldless(DataType::Boolean)
+                }
                 None => around.column(name, message.fields.len(), |around| {
                     DataType::Struct(fields_of(schema, name, message, around))
                 }),
