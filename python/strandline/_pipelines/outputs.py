@@ -53,7 +53,8 @@ def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list
 
 def _as_inferred(field: pa.Field) -> pa.Field:
     """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
-    return _marked(field, OF_OBJECTS) if field.type.num_fields and not has(field.type, pa.types.is_union) else field
+    is_inferred = pa.types.is_nested(field.type) and not has(field.type, pa.types.is_union)
+    return _marked(field, OF_OBJECTS) if is_inferred else field
 
 
 def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:

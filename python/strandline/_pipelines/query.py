@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from decimal import Decimal
+from itertools import product
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 import pyarrow as pa
@@ -235,7 +236,7 @@ class Query:
     def _later_doubles(
         self, inputs: untyped.Tables, parts: list[Path], texts: list[Path], words: Container[str]
     ) -> set[str]:
-        """Return the columns of an SQL result that are doubles as soon as an untyped part has fractions.
+        """Return the columns of an SQL result that are doubles once an untyped part has fractions, or lists of them.
 
         Until then, `sum(part)` and `coalesce(part, 0.0)` are decimals, which no version of a schema can widen.
         """
@@ -243,10 +244,11 @@ class Query:
         if schemas != self._doubles[0]:
             names, empty = set(), {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
-            for part in (it for it in parts if it[-1].lower() in words):
+            named = [it for it in parts if it[-1].lower() in words]
+            for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
                 # The query need not work on numbers, nor without rows.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
-                    result = self._run(untyped.with_type(empty, [part], pa.float64()))
+                    result = self._run(untyped.with_type(empty, [part], kind))
                     names |= {it.name for it in result.schema if it.type == pa.float64()}
             self._doubles = schemas, names
         return self._doubles[1]

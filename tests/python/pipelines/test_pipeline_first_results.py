@@ -1,6 +1,7 @@
 """The types of a first result with missing values neither stop later results nor change them in silence."""
 
 import datetime as dt
+import json
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
@@ -109,6 +110,31 @@ def test_the_text_of_another_producer_in_a_placeholder_is_read(cluster: sl.Clust
     with cluster.producer() as producer:
         producer.send("out", cluster.topic("out").to_pyarrow()["value"][0].as_py() + b"\x0a\x01a")
     assert decoded(cluster) == expected
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_an_item_of_no_list_fixes_no_type(cluster: sl.Cluster, form: str) -> None:
+    run_each(cluster, "SELECT x[1] AS y FROM events", [None, [7]], value_format=form)
+    assert decoded(cluster) == [None, 7]
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.parametrize("cells", [[{}, None, {"a": 1}], [[{}], [{"a": 1}]], [{"b": {}}, {"b": {"a": 1}}]], ids=str)
+def test_an_empty_object_reaches_the_next_pipeline(cluster: sl.Cluster, form: str, cells: list[Any]) -> None:
+    inputs = {"e": sl.rows("out", value_format="schema")}
+    for cell in cells:
+        run_each(cluster, "SELECT x FROM events", [cell], value_format=form)
+        cluster.pipeline("next", "SELECT x FROM e", inputs=inputs, output="last").run(until="end")
+    assert [json.loads(it)["x"] for it in cluster.topic("last").to_pyarrow()["value"].to_pylist()] == cells
+
+
+@pytest.mark.parametrize("frame", [list, pd.DataFrame, pl.DataFrame])
+def test_a_frame_gets_placeholders_too(cluster: sl.Cluster, frame: Any) -> None:
+    rows = [{"x": None, "y": {"a": None, "b": []}}, {"x": 1, "y": {"a": 0.5, "b": [True]}}]
+    with cluster.producer() as producer:
+        for row in rows * 2:
+            producer.send_table("out", frame([row]), value_format="protobuf")
+    assert cluster.topic("out").to_pyarrow(value="schema", columns=["value"]).to_pylist() == rows * 2
 
 
 def test_a_column_that_pandas_gets_without_a_type_is_logged(
