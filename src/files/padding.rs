@@ -103,8 +103,13 @@ impl<R: Read> Read for Unpadded<R> {
                 State::Unquoted | State::Quoted => 0,
             };
             self.at += skipped;
-            let Some(byte) = self.peek(0)? else { return Ok(written) };
+            let Some(mut byte) = self.peek(0)? else { return Ok(written) };
             self.at += 1;
+            // The parser ends a row at CR, but counts a line only at LF.
+            if byte == b'\r' && !matches!(self.state, State::Quoted) {
+                self.at += usize::from(self.peek(0)? == Some(b'\n'));
+                byte = b'\n';
+            }
             *slot = byte;
             self.line += u64::from(byte == b'\n');
             self.state = match (self.state, byte) {

@@ -180,6 +180,14 @@ fn a_column_of_numbers_with_a_text_names_its_line() {
 }
 
 #[test]
+fn line_ends_change_no_record_and_no_report() {
+    for text in ["id,house\n1,5\n\n2,\"7\"\n3,12a\n4,9\n5,2\n6,1\n", "a\n1\n2", "a\n1\n\n2\n", "a,b\n1,2,3\n4,5\n"] {
+        let with = |end| read(&text.replace('\n', end), &CsvOptions::default());
+        assert_eq!((with("\r\n"), with("\r")), (with("\n"), with("\n")));
+    }
+}
+
+#[test]
 fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
     for (text, expected) in [
         ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: put texts with ','"),
