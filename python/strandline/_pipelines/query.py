@@ -230,7 +230,7 @@ class Query:
                 doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
                 names = {it.name for it in table.schema if it.name in doubles and it.type != pa.float64()}
             plain = untyped.without_types(table, names, has_texts, typed)
-            results[topic] = untyped.with_doubles(plain, names - self.spec.key_names())
+            results[topic] = untyped.without_decimals(plain, names - self.spec.key_names())
         return results
 
     def _later_doubles(

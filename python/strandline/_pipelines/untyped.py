@@ -6,6 +6,7 @@ Neither type is known to be right, so it must reach no other part, and must not 
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -84,12 +85,16 @@ def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set
     return conformed(result, pa.schema([it.with_type(pa.null()) if it.name in empty else it for it in result.schema]))
 
 
-def with_doubles(result: pa.Table, names: set[str]) -> pa.Table:
-    """Make doubles of the decimals in these columns, if that keeps their digits."""
+def without_decimals(result: pa.Table, names: set[str]) -> pa.Table:
+    """Make doubles of the short decimals in these columns, and integers of the sums. A schema can promote those."""
     for at, field in enumerate(result.schema):
         if field.name in names and pa.types.is_decimal(field.type) and field.type.precision <= sys.float_info.dig:
             # Only a cast of their text gives the nearest ones.
             result = result.set_column(at, field.name, result[at].cast(pa.string()).cast(pa.float64()))
+        elif field.name in names and field.type == pa.decimal128(38, 0):
+            # A sum beyond 64 bits stays a decimal.
+            with suppress(pa.ArrowInvalid):
+                result = result.set_column(at, field.name, result[at].cast(pa.int64()))
     return result
 
 

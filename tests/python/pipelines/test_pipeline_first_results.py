@@ -77,6 +77,7 @@ def test_a_computed_column_without_values_fixes_no_type(
     ("column", "later", "expected"),
     [
         ("coalesce(x, 0.3)", 12.55, [0.3, 12.55]),
+        *(('coalesce(sum(x) OVER (PARTITION BY "offset"), 0)', it, [0, it]) for it in (1.5, 2**60 + 1)),
         ("coalesce(x, 0.0)", 125, [0, 125]),
         ("coalesce(x, 0.3)::DECIMAL(9, 2)", 12.55, [Decimal("0.30"), Decimal("12.55")]),
     ],
