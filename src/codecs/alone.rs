@@ -131,7 +131,7 @@ pub fn by_schema<'a>(
             let fields = columns::columns(&schema, indexes, Form::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
             let row = if let Parsed::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
-            let DataType::Struct(fields) = for_table(&row, depth + 1, lists, true) else { continue };
+            let DataType::Struct(fields) = for_table(&row, depth + 1, lists) else { continue };
             if let Some(mut how) = AsJson::of(&schema, Form::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut how {
                     preparer.set_for_table();
@@ -179,13 +179,11 @@ pub fn by_schema<'a>(
 }
 
 /// Returns a type that Iceberg and Parquet have too, within this many levels and lists: the others become text.
-fn for_table(kind: &DataType, levels: usize, lists: usize, is_row: bool) -> DataType {
+fn for_table(kind: &DataType, levels: usize, lists: usize) -> DataType {
     let own = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {
         DataType::Timestamp(TimeUnit::Millisecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
-        DataType::Struct(fields) if !is_row && fields.iter().all(|field| field.data_type().is_null()) => DataType::Utf8,
-        DataType::List(item) if item.data_type().is_null() => DataType::Utf8,
         kind if kind.is_nested() && levels == 0 || own > lists => DataType::Utf8,
-        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, lists - own, false)),
+        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, lists - own)),
     }
 }

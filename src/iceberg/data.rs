@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use arrow_array::types::{Int32Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
-    Array, ArrayRef, ListArray, MapArray, RecordBatch, StructArray, UInt32Array, cast::AsArray, new_null_array,
+    Array, ArrayRef, ListArray, MapArray, RecordBatch, StringArray, StructArray, UInt32Array, cast::AsArray,
+    new_null_array,
 };
 use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, FieldRef, SchemaRef};
@@ -211,8 +212,33 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
             let (ends, nulls) = (own.offsets().clone(), own.nulls().cloned());
             Ok(Arc::new(MapArray::try_new(pair.clone(), ends, pairs, nulls, *sorted)?))
         }
+        (DataType::Utf8, own) if own.is_nested() && is_untyped(own) => {
+            Ok(Arc::new((0..array.len()).map(|row| untyped_json(array, row)).collect::<StringArray>()))
+        }
         _ => cast(array, kind),
     }
+}
+
+/// Returns whether a type is null, a struct of nulls, or lists of these. Iceberg lacks them.
+pub fn is_untyped(kind: &DataType) -> bool {
+    match kind {
+        DataType::List(item) => is_untyped(item.data_type()),
+        DataType::Struct(fields) => fields.iter().all(|field| field.data_type().is_null()),
+        kind => kind.is_null(),
+    }
+}
+
+/// Returns a cell of such a type as JSON, unless it is null.
+fn untyped_json(array: &ArrayRef, row: usize) -> Option<String> {
+    if let Some(lists) = array.as_list_opt::<i32>().filter(|it| it.is_valid(row)) {
+        let items = lists.value(row);
+        let items: Vec<_> =
+            (0..items.len()).map(|at| untyped_json(&items, at).unwrap_or_else(|| "null".into())).collect();
+        return Some(format!("[{}]", items.join(",")));
+    }
+    let names = array.as_struct_opt().filter(|it| it.is_valid(row))?.column_names();
+    let fields: Vec<_> = names.into_iter().map(|name| format!("{}:null", serde_json::Value::from(name))).collect();
+    Some(format!("{{{}}}", fields.join(",")))
 }
 
 /// Writes the rows of several data files to new ones, with the current columns.

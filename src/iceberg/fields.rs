@@ -49,9 +49,9 @@ pub enum Role {
     Json,
     /// The fields of an object that have no column, as one object in JSON.
     Others,
-    /// Lists that were all empty so far. Iceberg needs a type for their items, so that is string.
+    /// Lists or records that were all empty so far. Iceberg needs a type for such items and records, so that is string.
     Empty,
-    /// Such lists, after the items got another type, and with it another column.
+    /// Such a column, after the values got another type, and with it another column.
     Replaced,
 }
 

@@ -6,13 +6,18 @@
 //! | are longer integers or floats, have more digits, or have more fields within | gets the wider type |
 //! | are of another type | stays as it is, and they get a column of their own, such as `delay_double` |
 //!
-//! Columns are only added, never removed. A field that was null so far has no column yet.
+//! Columns are only added, never removed. A field that was null so far has no column yet. Lists without a type for
+//! their items are lists of strings, and records without a typed field are text. If the first values do not fit such a column,
+//! it is renamed, such as to `tags_empty`, and they get its name.
+
+use std::borrow::Cow;
 
 use arrow_schema::DataType;
 use strandline_columns::join::join;
 use strandline_columns::types::pair_of;
-use strandline_iceberg::fields::{Notes, short_name};
-use strandline_iceberg::schema::{Field, Ids, Type};
+use strandline_iceberg::data::is_untyped;
+use strandline_iceberg::fields::{Notes, Role, short_name};
+use strandline_iceberg::schema::{Field, Ids, Plain, Type};
 
 use super::fill::Columns;
 
@@ -20,75 +25,106 @@ impl Columns {
     /// Returns the column for values of type `kind` in the field `name`, and changes the schema if there is none; `None`
     /// if all values are null.
     pub(super) fn column(&mut self, name: &str, kind: &DataType) -> Option<i32> {
-        if is_null(kind) {
+        if kind.is_null() {
             return None;
         }
         let (schema, notes, first_new) = (&mut self.schema, &mut self.fields.notes, self.ids + 1);
-        let known = self.fields.top.entry(name.to_owned()).or_default();
-        for id in known.iter().rev().copied().filter(|id| !notes.roles.contains_key(id)) {
-            let Some(column) = schema.fields.iter_mut().find(|field| field.id == id) else { continue };
-            let (mut wider, mut ids) = (column.kind.clone(), Ids { last: self.ids });
-            if widen(&mut wider, kind, notes, &mut ids).is_some() {
-                if wider != column.kind {
-                    (column.kind, self.ids) = (wider, ids.last);
+        let (known, mut free_name) = (self.fields.top.entry(name.to_owned()).or_default(), None);
+        for id in known.iter().rev().copied() {
+            let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
+            let Some(column) = column else { continue };
+            let (mut wider, mut changed, mut ids) = (column.clone(), Cow::Borrowed(&*notes), Ids { last: self.ids });
+            if widen_field(&mut wider, kind, &mut changed, &mut ids).is_some() {
+                if let Cow::Owned(changed) = changed {
+                    *notes = changed;
+                }
+                if wider != *column {
+                    (*column, self.ids) = (wider, ids.last);
                     notes.settle_names(schema, first_new);
                 }
                 return Some(id);
             }
         }
-        let mut ids = Ids { last: first_new };
-        let kind = without_nulls(Type::of_arrow(kind, &mut ids), kind);
-        let name = if known.is_empty() { name.to_owned() } else { format!("{name}_{}", short_name(&kind)) };
+        for column in schema.fields.iter_mut().filter(|field| known.contains(&field.id)) {
+            free_name = free_name.or_else(|| replace(column, kind, notes));
+        }
+        let mut ids = Ids { last: self.ids };
+        let mut column = new_field(name, kind, notes, &mut ids);
+        if !known.is_empty() {
+            column.name = free_name.unwrap_or_else(|| format!("{name}_{}", short_name(&column.kind)));
+        }
         known.push(first_new);
-        schema.fields.push(Field { id: first_new, name, required: false, kind });
+        schema.fields.push(column);
         notes.settle_names(schema, first_new);
         self.ids = ids.last;
         Some(first_new)
     }
 }
 
-/// Returns whether a type has no values but nulls.
-fn is_null(kind: &DataType) -> bool {
-    match kind {
-        DataType::Null => true,
-        DataType::List(item) => is_null(item.data_type()),
-        DataType::Struct(fields) => fields.iter().all(|field| is_null(field.data_type())),
-        _ => false,
-    }
+fn takes_values(column: &Field, notes: &Notes) -> bool {
+    matches!(notes.roles.get(&column.id), None | Some(Role::Empty))
 }
 
-/// Returns a type made from `kind` without the fields that are always null.
-fn without_nulls(made: Type, kind: &DataType) -> Type {
-    match (made, kind) {
-        (Type::Struct(fields), DataType::Struct(kinds)) => {
-            let left = fields.into_iter().zip(kinds).filter(|(_, kind)| !is_null(kind.data_type()));
-            Type::Struct(left.map(|(field, kind)| inner_without_nulls(field, kind.data_type())).collect())
+/// Renames a column that has had no typed values, if those of `kind` may be its first ones. Returns the name that it had.
+fn replace(column: &mut Field, kind: &DataType, notes: &mut Notes) -> Option<String> {
+    *notes.roles.get_mut(&column.id).filter(|role| **role == Role::Empty && kind.is_nested())? = Role::Replaced;
+    let renamed = format!("{}_empty", column.name);
+    Some(std::mem::replace(&mut column.name, renamed))
+}
+
+fn new_field(name: &str, kind: &DataType, notes: &mut Notes, ids: &mut Ids) -> Field {
+    let field = Field { id: ids.take(), name: name.to_owned(), required: false, kind: Type::of_arrow(kind, ids) };
+    with_role(field, kind, notes)
+}
+
+/// Returns a field made from `kind` [`without_nulls`], and notes if it has no type yet.
+fn with_role(field: Field, kind: &DataType, notes: &mut Notes) -> Field {
+    notes.roles.extend(is_untyped(kind).then_some((field.id, Role::Empty)));
+    without_nulls(field, kind, notes)
+}
+
+/// Returns a field made from `kind` without the fields in it that are always null.
+fn without_nulls(field: Field, kind: &DataType, notes: &mut Notes) -> Field {
+    let kind = match (field.kind, kind, pair_of(kind)) {
+        (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(Plain::String),
+        (Type::Struct(fields), DataType::Struct(kinds), _) => {
+            let left = fields.into_iter().zip(kinds).filter(|(_, kind)| !kind.data_type().is_null());
+            Type::Struct(left.map(|(field, kind)| with_role(field, kind.data_type(), notes)).collect())
         }
-        (Type::List(item), DataType::List(kind)) => Type::List(Box::new(inner_without_nulls(*item, kind.data_type()))),
-        (made, _) => made,
-    }
+        (Type::List(item), DataType::List(kind), _) => {
+            Type::List(Box::new(without_nulls(*item, kind.data_type(), notes)))
+        }
+        (Type::Map(key, value), _, Some((_, kind))) => Type::Map(key, Box::new(without_nulls(*value, kind, notes))),
+        (made, ..) => made,
+    };
+    Field { kind, ..field }
 }
 
-fn inner_without_nulls(field: Field, kind: &DataType) -> Field {
-    Field { kind: without_nulls(field.kind, kind), ..field }
+/// Calls [`widen`] for a column. With its first typed values it becomes an ordinary one.
+fn widen_field(column: &mut Field, kind: &DataType, notes: &mut Cow<'_, Notes>, ids: &mut Ids) -> Option<()> {
+    widen(&mut column.kind, kind, notes, ids)?;
+    if notes.roles.contains_key(&column.id) && !is_untyped(kind) {
+        notes.to_mut().roles.remove(&column.id);
+    }
+    Some(())
 }
 
 /// Changes a type so that it holds the values of `kind` too. Returns `None` if it cannot: the type is then partly changed.
-fn widen(known: &mut Type, kind: &DataType, notes: &Notes, ids: &mut Ids) -> Option<()> {
+fn widen(known: &mut Type, kind: &DataType, notes: &mut Cow<'_, Notes>, ids: &mut Ids) -> Option<()> {
     match (&mut *known, kind) {
-        _ if is_null(kind) => {}
+        (_, DataType::Null) => {}
+        (Type::Plain(Plain::String), _) if is_untyped(kind) => {}
         (Type::Struct(fields), DataType::Struct(kinds)) => {
-            for new in kinds.iter().filter(|new| !is_null(new.data_type())) {
-                let is_same =
-                    |field: &&mut Field| notes.source(field) == new.name() && !notes.roles.contains_key(&field.id);
-                match fields.iter_mut().find(is_same) {
-                    Some(field) => widen(&mut field.kind, new.data_type(), notes, ids)?,
-                    None => {
-                        let id = ids.take();
-                        let kind = without_nulls(Type::of_arrow(new.data_type(), ids), new.data_type());
-                        fields.push(Field { id, name: new.name().clone(), required: false, kind });
+            for (name, kind) in kinds.iter().map(|it| (it.name(), it.data_type())).filter(|(_, it)| !it.is_null()) {
+                if let Some(field) = fields.iter_mut().find(|it| notes.source(it) == name && takes_values(it, notes)) {
+                    if widen_field(field, kind, notes, ids).is_some() {
+                        continue;
                     }
+                    replace(field, kind, notes.to_mut())?;
+                    // Otherwise it would get the values of a field that has its new name.
+                    notes.to_mut().sources.insert(field.id, String::new());
                 }
+                fields.push(new_field(name, kind, notes.to_mut(), ids));
             }
         }
         (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), notes, ids)?,
@@ -124,7 +160,7 @@ mod tests {
     use std::sync::Arc;
 
     use strandline_iceberg::fields::FieldColumns;
-    use strandline_iceberg::schema::{Plain, Schema};
+    use strandline_iceberg::schema::Schema;
 
     use super::*;
 

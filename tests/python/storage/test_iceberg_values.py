@@ -172,6 +172,40 @@ def test_numbers_and_strings_stay_apart_under_a_json_schema(new: New) -> None:
     assert found == [{"name": "5", "any": '"5"'}, {"name_long": 5, "any": "5"}, {"any": '{"a":"b c"}'}]
 
 
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(
+    ("empty", "full"),
+    [([], ["a"]), ([], [7]), ([], [{"a": 1}]), ({"a": None}, {"a": 1}), ([{"a": None}], [{"a": 1}])],
+    ids=str,
+)
+def test_the_first_values_after_empty_ones_have_their_name(
+    new: New, form: str, is_nested: bool, empty: Any, full: Any
+) -> None:
+    topic = new("value_schema_id_prefix")
+    sent = [{"in": {"n": 1, "x": it}} if is_nested else {"n": 1, "x": it} for it in (empty, full)]
+    for row in sent:
+        topic.producer.send_table(topic.topic, [row], value_format=form)
+        topic.cluster.clock.advance("62s")
+    # A record of the first version may also come later, as from another partition.
+    topic.producer.send(topic.topic, topic.scan("binary").to_pyarrow()["value"][0].as_py()).result()
+    first, *later = [row.get("in", row) for row in rows(topic)]
+    assert [(it["n"], it["x"]) for it in later] == [(1, full), (1, empty)]
+    assert len(plain(first)) == 2
+    assert first["x"] == ([] if full == ["a"] else None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "text"),
+    [({"type": "array", "items": "null"}, b"\4\0", "[null,null]"), (record("In", a="null"), b"", '{"a":null}')],
+)
+def test_a_column_of_text_takes_values_without_a_type(new: New, kind: Any, value: bytes, text: str) -> None:
+    topic = new("value_schema_id_prefix")
+    topic.send(topic.register(record("Row", x="string")), b"\0")
+    topic.send(topic.register(record("Row", x=kind), subject=topic.topic), value)
+    assert rows(topic) == [{"x": ""}, {"x": text}]
+
+
 def test_a_record_of_a_new_schema_is_not_set_aside() -> None:
     with sl.Cluster(iceberg=True, schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         topic = Subject(cluster, producer, iceberg_mode="value_schema_id_prefix", iceberg_target_lag_ms=100)
