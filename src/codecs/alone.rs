@@ -178,7 +178,7 @@ pub fn by_schema<'a>(
     Ok(groups)
 }
 
-/// Returns a type that Iceberg and Parquet have too, within this many levels and lists: the others become text.
+/// Returns a type without milliseconds, and with text for what is deeper than this many levels or lists.
 fn for_table(kind: &DataType, levels: usize, lists: usize) -> DataType {
     let own = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {
