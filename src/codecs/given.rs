@@ -21,8 +21,10 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
 const DICTS: &str = "strandline.dicts";
-/// The key in the metadata of a pipeline's column. `python/strandline/_pipelines/outputs.py` sets it and the next one.
+/// The key in the metadata of a pipeline's column. `python/strandline/_pipelines/outputs.py` sets it and the next two.
 const RESULT: &str = "strandline.result";
+/// The key in the metadata of a pipeline's column that may have the type null from a part of an input.
+pub(crate) const PLACEHOLDER: &str = "strandline.placeholder";
 /// The key in the metadata of a pipeline's field that has fractions.
 const FRACTIONS: &str = "strandline.fractions";
 /// The key in the metadata of a column whose new fields have text in place of the type null.

@@ -16,6 +16,7 @@ from strandline._sending.frames import OF_OBJECTS
 LOG = logging.getLogger("strandline")
 # `src/codecs/given.rs` reads these marks.
 _RESULT = {"strandline.result": ""}
+_PLACEHOLDER = {"strandline.placeholder": ""}
 _FRACTIONS = {"strandline.fractions": ""}
 
 
@@ -26,6 +27,15 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
     fields = [_marked(it, _RESULT) for it in map(_with_fractions, table.schema, table.columns)]
     marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
     return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
+
+
+def with_placeholders(table: pa.Table) -> pa.Table:
+    """Mark the columns of the type null whose names Protobuf allows, so that they get fields before their values."""
+    fields = [
+        _marked(it, _PLACEHOLDER) if pa.types.is_null(it.type) and it.name.isascii() and it.name.isidentifier() else it
+        for it in table.schema
+    ]
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
 
 
 def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:

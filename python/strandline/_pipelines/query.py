@@ -21,6 +21,7 @@ from strandline._pipelines import untyped
 from strandline._pipelines.duck import durations, for_sql, of_relation
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import OWN, TIME, floor, visible
+from strandline._pipelines.outputs import with_placeholders
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.times import millis_of
 from strandline._scans.arrays import has
@@ -230,7 +231,8 @@ class Query:
                 doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
                 names = {it.name for it in table.schema if it.name in doubles and it.type != pa.float64()}
             plain = untyped.without_types(table, names, has_texts, typed)
-            results[topic] = untyped.without_decimals(plain, names - self.spec.key_names())
+            plain = untyped.without_decimals(plain, names - self.spec.key_names())
+            results[topic] = with_placeholders(plain) if form == "protobuf" else plain
         return results
 
     def _later_doubles(

@@ -1,7 +1,7 @@
 //! The fields for the columns, and the parts of them, that have had no value. Protobuf lacks the type null.
 //!
 //! A placeholder is a field `NAME` of strings in a message that reserves the name `strandline_untyped_NAME`. Unlike a
-//! comment, that is kept by every registry. The first value removes the reservation in a new version. Text keeps the number
+//! comment, that is part of its descriptor. The first value removes the reservation in a new version. Text keeps the number
 //! of the field. Any other type gets a new number, which is a compatible change.
 //!
 //! A message without fields that reserves `strandline_untyped_` is for objects that have had no names. So it is read as a

@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array};
-use arrow_schema::{DataType, Field, Fields};
+use arrow_schema::{DataType, Field, FieldRef, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{SchemaKey, put_prefix};
@@ -27,8 +27,8 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use crate::Error;
 use crate::avro::recipe::record_name;
 use crate::given::{
-    NAN, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged, merged_field,
-    merged_for_field, merged_part, written_as,
+    NAN, PLACEHOLDER, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
+    merged_field, merged_for_field, merged_part, written_as,
 };
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
@@ -66,7 +66,12 @@ impl ProtobufRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
         let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        let (named, of_result) = (named(&all), fields.iter().all(|it| is_result(it)));
+        // Compiled readers rely on the numbers, so the nulls that a query makes itself take none, unless there is nothing else.
+        let needs_field = |it: &&FieldRef| {
+            !is_untyped(it) || it.metadata().contains_key(PLACEHOLDER) || fields.iter().all(|it| is_untyped(it))
+        };
+        let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
+        let (named, of_result) = (named(&needed), fields.iter().all(|it| is_result(it)));
         let compile_at = |schema: &ProtoSchema, path: &[usize]| {
             let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
             compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
@@ -88,7 +93,8 @@ impl ProtobufRecipe {
                 }
                 let history = registry.history(&subject).await.map_err(Error::from)?;
                 let known = schema.message_at(&path).map(|(_, message)| message);
-                let typed: Vec<DataType> = fields.iter().map(|it| merged_for_field(it.data_type())).collect();
+                let typed: Vec<DataType> =
+                    fields.iter().filter(needs_field).map(|it| merged_for_field(it.data_type())).collect();
                 let exists = |name: &str| {
                     known.is_some_and(|known| {
                         known.fields.iter().any(|it| it.name == name) && !is_placeholder(known, name)

@@ -138,6 +138,15 @@ def test_a_frame_gets_placeholders_too(cluster: sl.Cluster, frame: Any) -> None:
     assert cluster.topic("out").to_pyarrow(value="schema", columns=["value"]).to_pylist() == rows * 2
 
 
+@pytest.mark.parametrize(("name", "cell"), [("y", 1), ("a b", 1), ("a b", None)])
+def test_the_own_nulls_of_a_function_take_no_protobuf_number(cluster: sl.Cluster, name: str, cell: object) -> None:
+    def query(events: pd.DataFrame) -> Any:
+        return pd.DataFrame({name: None, "n": events.n})
+
+    run_each(cluster, query, [cell], value_format="protobuf")
+    assert cluster.topic("out").to_pyarrow()["value"][0].as_py()[6:] == b"\x08\x01"
+
+
 def test_a_column_that_pandas_gets_without_a_type_is_logged(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
