@@ -21,7 +21,7 @@ use parquet::schema::types::ColumnPath;
 
 use super::manifest::{ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
-use super::schema::{FIELD_ID, Plain, Schema, Type};
+use super::schema::{FIELD_ID, Plain, Schema, Type, is_untyped};
 use super::{IcebergError, RowLimits, Written};
 
 /// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
@@ -216,15 +216,6 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
             Ok(Arc::new((0..array.len()).map(|row| untyped_json(array, row)).collect::<StringArray>()))
         }
         _ => cast(array, kind),
-    }
-}
-
-/// Returns whether a type is null, a struct of nulls, or lists of these. Iceberg lacks them.
-pub fn is_untyped(kind: &DataType) -> bool {
-    match kind {
-        DataType::List(item) => is_untyped(item.data_type()),
-        DataType::Struct(fields) => fields.iter().all(|field| field.data_type().is_null()),
-        kind => kind.is_null(),
     }
 }
 

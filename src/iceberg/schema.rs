@@ -297,6 +297,15 @@ impl TryFrom<Value> for Type {
     }
 }
 
+/// Returns whether a type is null, a struct of nulls, or lists of these. Iceberg lacks them.
+pub fn is_untyped(kind: &DataType) -> bool {
+    match kind {
+        DataType::List(item) => is_untyped(item.data_type()),
+        DataType::Struct(fields) => fields.iter().all(|field| field.data_type().is_null()),
+        kind => kind.is_null(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,9 +15,8 @@ use std::borrow::Cow;
 use arrow_schema::DataType;
 use strandline_columns::join::join;
 use strandline_columns::types::pair_of;
-use strandline_iceberg::data::is_untyped;
 use strandline_iceberg::fields::{Notes, Role, short_name};
-use strandline_iceberg::schema::{Field, Ids, Plain, Type};
+use strandline_iceberg::schema::{Field, Ids, Plain, Type, is_untyped};
 
 use super::fill::Columns;
 
