@@ -30,7 +30,7 @@ ALL := --workspace --features test-util
 SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src python -type f -not -name '*.pyc')
 PY := python tests notebooks packaging
 # `cargo fmt` does not find these files, because the API table declares their modules.
-API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
+API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
 RELEASE := 441a07b
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)

@@ -60,7 +60,7 @@ LICENSE-THIRD-PARTY: Cargo.lock packaging/notices.py
 	$(PYTHON) packaging/notices.py > $@
 
 CHECKERS := .peers/checkers/bin
-DENY := $(CHECKERS)/cargo-deny --locked --manifest-path src/python/Cargo.toml --exclude-dev check --config packaging/deny.toml
+DENY := $(CHECKERS)/cargo-deny --locked --manifest-path src/bindings/python/Cargo.toml --exclude-dev check --config packaging/deny.toml
 
 licenses: $(CHECKERS) ## check the licences and the origins of the crates
 	$(DENY) licenses sources

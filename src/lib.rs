@@ -9,53 +9,55 @@
 //!
 //! ## A map of the code
 //!
-//! Each folder of `src` is a crate, named `strandline-` and the folder. **The crates are not offered as libraries**: their
-//! items change without notice. This crate has only the binary and the tests of whole behaviours.
+//! Each folder of `src` is a group of crates, and each crate is named `strandline-` and its folder. **The crates are not
+//! offered as libraries**: their items change without notice. This crate has only the binary and the tests of whole
+//! behaviours.
 //!
-//! A crate depends only on crates of lower layers. `tests/rust/layers.rs` checks this table against the manifests.
+//! A crate depends only on crates of its own group and of the groups before it in this table. The broker and the client
+//! build without each other. `tests/rust/source_rules.rs` checks both rules.
 //!
-//! | layer | crate | what it contains | what it does not depend on |
-//! |---|---|---|---|
-//! | 1 | `common` | ids, the clock, transports, shutdown, page-aligned buffers | anything above |
-//! | 1 | `python-names` | for the bindings: each name in the Python package that they use | anything above |
-//! | 2 | `config` | each broker, topic and client key once: type, default, range, text, whether it may change | the code that reads it |
-//! | 2 | `json` | the one reader and the one writer of JSON text | Arrow, Python |
-//! | 2 | `metrics` | the table of all metrics, their counters and their text format | the code that counts |
-//! | 2 | `record` | views of batches and records, the builder, compression, CRC | I/O, async |
-//! | 2 | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes | disks, sockets |
-//! | 2 | `store` | object stores by their URL: folders, S3, GCS, Azure | what is kept there |
-//! | 3 | `security` | TLS, and the SASL mechanisms as state machines for both sides | requests |
-//! | 3 | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads | async, sockets, messages |
-//! | 3 | `test-features` | no code: one set of features for the tests of all crates | |
-//! | 4 | `connection` | one connection to one broker, for clients and between brokers | metadata, retries |
-//! | 4 | `registry` | schemas of values in Avro, JSON Schema and Protobuf; a registry of them as a state machine | I/O, topics |
-//! | 4 | `metadata` | the cluster image and the records that change it: a pure state machine | I/O |
-//! | 4 | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them | brokers |
-//! | 5 | `columns` | JSON values as Arrow columns, and back; the one join of two types | topics |
-//! | 5 | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files | I/O, topics |
-//! | 5 | `network` | what all clients of any Kafka cluster need: connections, metadata, offsets | logs, brokers |
-//! | 5 | `coordinator` | groups and transactions: pure state machines over their internal topics | sockets |
-//! | 5 | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller | handlers |
-//! | 5 | `replica` | leader and follower partitions: appends, reads, in-sync replicas, high watermark, fetchers, waits | groups |
-//! | 6 | `admin` | the admin client and the doctor | logs, brokers |
-//! | 6 | `codecs` | Avro, Protobuf and JSON Schema as Arrow columns, and back: a folder for each format | topics, the client |
-//! | 6 | `files` | CSV and JSON files as records, for `strandline load` | topics, the client |
-//! | 7 | `client` | producer, consumer and queue | logs, brokers |
-//! | 8 | `arrow` | scans, streams and `send_table`: record batches, mapped, fetched or in a store, to Arrow arrays and back | brokers, Python |
-//! | 8 | `broker` | connects the crates above, joins the cluster; `handlers/` has one file per API, which opens with its versions and rules | the client, Arrow, Parquet |
-//! | 9 | `console` | the web page that shows a cluster, and its JSON API, for any Kafka cluster | brokers |
-//! | 9 | `server` | listeners, connections, ordered responses, memory and connection limits | Python |
-//! | 9 | `snapshot` | forks, snapshots and restored clusters, as log dirs | sockets, running brokers |
-//! | 9 | `tables` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` | the inside of a broker |
-//! | 10 | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures | Python |
-//! | 10 | `python-json` | for the bindings: Python's objects as JSON, and back | business logic |
-//! | 11 | `cli` | the command line | business logic |
-//! | 11 | `simulation` | only tests: brokers and the state machines of clients under faults, by seeds | disks, sockets |
-//! | 11 | `python-runtime` | for the bindings: waiting without the GIL, fork and exit, conversions | business logic |
-//! | 12 | `python-source` | for the bindings: what the clients of one cluster share | business logic |
-//! | 13 | `python-tables` | the bindings of scans and streams | business logic |
-//! | 14 | `python-records` | the bindings of producers, consumers and queues | business logic |
-//! | 15 | `python` | the extension module, and the bindings of admin clients and clusters | business logic |
+//! | group | crate | what it contains |
+//! |---|---|---|
+//! | **wire** | `common` | ids, the clock, transports, shutdown, page-aligned buffers |
+//! | | `config` | each broker, topic and client key once: type, default, range, text, whether it may change |
+//! | | `metrics` | the table of all metrics, their counters and their text format |
+//! | | `record` | views of batches and records, the builder, compression, CRC |
+//! | | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes |
+//! | | `security` | TLS, and the SASL mechanisms as state machines for both sides |
+//! | | `connection` | one connection to one broker, for clients and between brokers |
+//! | | `store` | object stores by their URL: folders, S3, GCS, Azure |
+//! | **formats** | `json` | the one reader and the one writer of JSON text |
+//! | | `registry` | schemas in Avro, JSON Schema and Protobuf; a registry as a state machine; the HTTP client for other registries |
+//! | | `columns` | JSON values as Arrow columns, and back; the one join of two types |
+//! | | `codecs` | Avro, Protobuf and JSON Schema as Arrow columns, and back: a folder for each format |
+//! | | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files |
+//! | | `load` | CSV and JSON files as records, for `strandline load` |
+//! | **broker** | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads |
+//! | | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them |
+//! | | `metadata` | the cluster image and the records that change it: a pure state machine |
+//! | | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller |
+//! | | `replica` | leader and follower partitions: appends, reads, in-sync replicas, high watermark, fetchers, waits |
+//! | | `coordinator` | groups and transactions: pure state machines over their internal topics |
+//! | | `broker` | connects the crates above, joins the cluster; `handlers/` has one file per API, which opens with its versions and rules |
+//! | | `server` | listeners, connections, ordered responses, memory and connection limits |
+//! | **client** | `network` | a client's view of any Kafka cluster: its pool of connections, metadata and offsets |
+//! | | `admin` | the admin client and the doctor |
+//! | | `client` | producer, consumer and queue |
+//! | **tables** | `scan` | scans, streams and `send_table`: record batches, mapped, fetched or in a store, to Arrow arrays and back |
+//! | | `iceberg-sink` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` |
+//! | **tools** | `snapshot` | forks, snapshots and restored clusters, as log dirs |
+//! | | `console` | the web page that shows a cluster, and its JSON API, for any Kafka cluster |
+//! | | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures |
+//! | | `cli` | the command line |
+//! | **bindings** | `python-names` | each name in the Python package that the bindings use |
+//! | | `python-json` | Python's objects as JSON, and back |
+//! | | `python-runtime` | waiting without the GIL, fork and exit, conversions |
+//! | | `python-source` | what the clients of one cluster share |
+//! | | `python-scan` | scans and streams |
+//! | | `python-records` | producers, consumers and queues, with the rules for when a consumer commits |
+//! | | `python` | the extension module, with admin clients and clusters |
+//! | **dev** | `simulation` | only tests: brokers and the state machines of clients under faults, by seeds |
+//! | | `test-features` | no code: one set of features for the tests of all crates |
 //!
 //! ## What is optimized
 //!
@@ -65,11 +67,11 @@
 //!
 //! ## Access to the outside
 //!
-//! All I/O goes through three small traits, which the code that starts a broker provides:
+//! A broker's I/O goes through three small traits, which the code that starts it provides:
 //! `common::clock::Clock` (the current time and every timer), `common::transport::Transport` (listen, connect) and
-//! the log's `FileSystem` (files, maps, sync). No module reads the system clock, sleeps, or opens a socket or a file
-//! directly, except that `security/files.rs` reads certificates and keys, and that the system's Kerberos library does its
-//! own I/O.
+//! the log's `FileSystem` (files, maps, sync). Other code that reads the system clock or opens a file is listed, with
+//! its reason, in `tests/rust/source_rules.rs`: the command line and the bindings, certificates, object stores in a
+//! folder, and packed input files. The system's Kerberos library does its own I/O.
 //!
 //! ## Where to make a change
 //!

@@ -1,6 +1,6 @@
 """The facts about the end of a client that only Python has: whether it is orderly, and how a task has ended.
 
-`src/python-runtime/closing.rs` decides with them whether the messages in work are finished.
+`src/bindings/python-runtime/closing.rs` decides with them whether the messages in work are finished.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The types of the extension module from `src/python`, with its docstrings. Tests compare both with the built module."""
+"""The types of the extension module from `src/bindings/python`, with its docstrings. Tests compare both with the built module."""
 
 from asyncio import AbstractEventLoop
 from collections.abc import (

@@ -18,8 +18,8 @@ fn each_file_of_an_api_begins_with_its_name_its_key_and_its_versions() {
         let range = if served.min == served.max { format!("Version {served}") } else { format!("Versions {served}") };
         let verb = if served.min == served.max { "is" } else { "are" };
         for (folder, begins) in [
-            ("src/protocol/messages", format!("//! {range}")),
-            ("src/broker/handlers", format!("//! {range} {verb} served")),
+            ("src/wire/protocol/messages", format!("//! {range}")),
+            ("src/broker/broker/handlers", format!("//! {range} {verb} served")),
         ] {
             let file = format!("{folder}/{}.rs", spec.file);
             let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(&file)).unwrap();
@@ -28,7 +28,9 @@ fn each_file_of_an_api_begins_with_its_name_its_key_and_its_versions() {
             }
             let rest = versions(&text).strip_prefix(&begins);
             if rest.is_none_or(|rest| rest.starts_with(|next: char| next.is_ascii_digit() || next == '-')) {
-                wrong.push(format!("{file}: must have a line that begins with `{begins}`, as in src/protocol/api.rs"));
+                wrong.push(format!(
+                    "{file}: must have a line that begins with `{begins}`, as in src/wire/protocol/api.rs"
+                ));
             }
         }
     }

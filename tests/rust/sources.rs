@@ -14,7 +14,7 @@ pub(crate) struct UsedPath {
 /// The properties of a file that the rules check.
 pub(crate) struct Source {
     pub(crate) file: String,
-    /// The path of its module: empty for the root.
+    /// The path of its module, from the name of its crate on. It is empty for the root.
     pub(crate) module: Vec<String>,
     pub(crate) text: String,
     pub(crate) lines: usize,
@@ -31,7 +31,7 @@ struct Token {
 impl Source {
     /// Reads `text`, the contents of `file` (its path from the root of the repository).
     pub(crate) fn read(file: &str, text: &str) -> Source {
-        let mut module: Vec<String> = file.trim_end_matches(".rs").split('/').skip(1).map(str::to_owned).collect();
+        let mut module: Vec<String> = file.trim_end_matches(".rs").split('/').skip(2).map(str::to_owned).collect();
         module.pop_if(|last| last == "mod" || last == "lib" || last == "main");
         let tokens = tokens(text);
         let in_tests = module.iter().any(|part| is_test_module(part));

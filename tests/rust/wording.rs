@@ -7,7 +7,7 @@ use std::path::Path;
 
 use regex::Regex;
 
-use super::layers::rust_files;
+use super::source_rules::rust_files;
 
 /// The words in comments, log messages and errors.
 const TEXT: &str = "told|tells|whoever|nobody|anew|wish|wishes|whom|stands|lies|hears|heard|speaks|has not an?|goes by";

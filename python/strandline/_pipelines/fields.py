@@ -127,7 +127,7 @@ def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema)
 
 
 def _has_json(marks: dict[bytes, bytes]) -> bool:
-    """Read the marks that `src/codecs/json_schema/marks.rs` sets."""
+    """Read the marks that `src/formats/codecs/json_schema/marks.rs` sets."""
     is_untyped = marks.get(b"strandline.json") in (b"untyped", b"inferred")
     return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
 

@@ -14,7 +14,7 @@ from strandline._scans.arrays import has, parts_of
 from strandline._sending.frames import OF_OBJECTS
 
 LOG = logging.getLogger("strandline")
-# `src/codecs/given.rs` reads these marks.
+# `src/formats/codecs/given.rs` reads these marks.
 _RESULT = {"strandline.result": ""}
 _PLACEHOLDER = {"strandline.placeholder": ""}
 _FRACTIONS = {"strandline.fractions": ""}

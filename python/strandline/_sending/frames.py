@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
-# The key in the metadata of a column that says what its cells were; `src/codecs/given.rs` reads it.
+# The key in the metadata of a column that says what its cells were; `src/formats/codecs/given.rs` reads it.
 _CELLS = "strandline.cells"
 OF_OBJECTS = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"

@@ -1,420 +1,308 @@
-//! A broker with disks in memory, and a store that fails on purpose.
+//! Brokers that copy one partition to a store, under failures: tasks fail before or after their effect, brokers restart at
+//! any step, and a leader that was replaced goes on.
 
-mod slow;
+use std::collections::{BTreeMap, BTreeSet};
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use proptest::prelude::*;
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_log::leader_epoch::EpochEntry;
+use strandline_log::{SegmentInfo, Tiering};
 
-use futures_util::TryStreamExt;
-use object_store::ObjectStore;
-use object_store::memory::InMemory;
-use strandline_common::clock::{Clock, ManualClock, SystemClock};
-use strandline_common::transport::Tcp;
-use strandline_config::Values;
-use strandline_log::fs::FileSystem;
-use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::strict::StrictFs;
-use strandline_metadata::records::BrokerEndpoint;
-use strandline_metrics::Metrics;
-use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
-use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
-use strandline_record::{BatchBuilder, BatchOptions, batches};
-use strandline_store::Store;
-use strandline_store::faulty::{Fate, FaultyStore};
+use super::manager::{Local, Outcome, RemoteLogManager, Task};
+use super::names::PartitionName;
+use super::state::{RemoteSegment, RemoteState, TopicInfo};
 
-use super::Direction;
-use crate::{Broker, BrokerOptions, Listener, Reply};
+const NOW: i64 = 1_000_000;
 
-const NOW: i64 = 1_700_000_000_000;
-/// The property of a broker in tests that wait until it gives up on the store.
-const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
+/// A store with the condition "create if absent".
+#[derive(Default)]
+struct Store {
+    states: BTreeMap<u64, RemoteState>,
+    objects: BTreeSet<String>,
+}
 
-/// A broker whose disk and store outlive it.
+impl Store {
+    fn create(&mut self, number: u64, state: &RemoteState) -> bool {
+        if self.states.contains_key(&number) {
+            return false;
+        }
+        self.states.insert(number, state.clone());
+        if self.states.keys().max() != Some(&number) {
+            return false;
+        }
+        self.states.retain(|old, _| old + 3 > number);
+        true
+    }
+
+    fn newest(&self) -> Option<(u64, RemoteState)> {
+        self.states.last_key_value().map(|(number, state)| (*number, state.clone()))
+    }
+}
+
+struct Broker {
+    manager: RemoteLogManager,
+    log_start: Offset,
+    /// The ends of its segments on disk, and the start of the first one.
+    start: Offset,
+    ends: Vec<Offset>,
+}
+
 struct World {
-    fs: MemoryFs,
-    clock: Arc<ManualClock>,
-    objects: Arc<InMemory>,
-    store: FaultyStore,
-    /// `None` while it restarts.
-    broker: Option<Arc<Broker>>,
-    /// The next offset.
-    next: i64,
-    properties: &'static [(&'static str, &'static str)],
+    name: PartitionName,
+    store: Store,
+    brokers: Vec<Broker>,
+    leader: usize,
+    epochs: Vec<EpochEntry>,
+    end: Offset,
+    retention: Option<u64>,
 }
 
 impl World {
-    async fn new() -> World {
-        World::with(&[]).await
+    fn new(retention: Option<u64>) -> World {
+        let topic_id = Uuid([7; 16]);
+        let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
+        // The second broker was the leader before any record was written, and still considers itself leader.
+        let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
+        let epochs = vec![EpochEntry { epoch: 1, start_offset: 0 }];
+        let brokers = [1, 0].map(broker).into();
+        World { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
     }
 
-    /// Starts a broker with these properties besides the usual ones.
-    async fn with(properties: &'static [(&'static str, &'static str)]) -> World {
-        let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
-        let store = FaultyStore::over(objects.clone());
-        let broker = Some(open(&fs, &clock, &store, properties).await);
-        let world = World { fs, clock, objects, store, broker, next: 0, properties };
-        world.create("flights").await;
-        world
+    fn epoch(&self) -> LeaderEpoch {
+        self.epochs.last().unwrap().epoch
     }
 
-    fn broker(&self) -> &Arc<Broker> {
-        self.broker.as_ref().unwrap()
+    fn local(&self, broker: usize) -> Local {
+        let broker = &self.brokers[broker];
+        let mut start = broker.start;
+        let mut segments: Vec<SegmentInfo> = Vec::new();
+        for end in broker.ends.iter().chain([&self.end]).filter(|end| **end > broker.start) {
+            if *end > start {
+                let (bytes, is_closed) = ((end - start) as u64, *end < self.end);
+                segments.push(SegmentInfo { start, end: *end, bytes, max_timestamp: NOW, is_closed });
+                start = *end;
+            }
+        }
+        Local {
+            log_start: broker.log_start,
+            local_start: broker.start.max(broker.log_start),
+            log_end: self.end,
+            last_stable: self.end,
+            epochs: self.epochs.clone(),
+            segments,
+            tiering: Some(Tiering { copy_lag_ms: Some(0), ..Tiering::default() }),
+            retention_ms: None,
+            expirable_to: Offset::MAX,
+            retention_bytes: self.retention,
+            topic: TopicInfo::default(),
+        }
     }
 
-    async fn create(&self, topic: &str) {
-        let configs = [
-            ("remote.storage.enable", "true"),
-            ("segment.bytes", "1048576"),
-            ("local.retention.bytes", "1"),
-            ("index.interval.bytes", "1"),
-        ];
-        self.create_with(topic, &configs).await;
-    }
-
-    async fn create_with(&self, topic: &str, configs: &[(&str, &str)]) {
-        let config =
-            |&(name, value): &(&str, &str)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) };
-        let topic = CreatableTopic {
-            name: topic.into(),
-            num_partitions: 1,
-            replication_factor: 1,
-            configs: configs.iter().map(config).collect(),
-            ..Default::default()
+    /// Carries out the next task of a broker: 0 does it, 1 fails before the effect, 2 loses the answer.
+    fn step(&mut self, index: usize, fate: u8) -> bool {
+        let local = self.local(index);
+        let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
+        let outcome = match &task {
+            _ if fate == 1 => Outcome::Failed(None),
+            Task::Load => Outcome::Loaded(self.store.newest()),
+            Task::Write { number, state } => match self.store.create(*number, state) {
+                true => Outcome::Written,
+                false => Outcome::Rejected,
+            },
+            Task::Sweep => Outcome::Swept(self.store.objects.iter().cloned().collect()),
+            Task::Delete(objects) => {
+                self.store.objects.retain(|object| !objects.contains(object));
+                Outcome::Deleted
+            }
+            Task::Copy(from) => {
+                let segment = local.segments.iter().find(|segment| segment.end > *from).unwrap();
+                let epoch = self.brokers[index].manager.epoch();
+                let object = self.name.segment(*from, segment.end, epoch);
+                self.store.objects.insert(object.clone());
+                let bytes = (segment.end - from) as u64;
+                let first = self.epochs.iter().rfind(|entry| entry.start_offset <= *from).unwrap();
+                let inside = self.epochs.iter().filter(|entry| (from + 1..segment.end).contains(&entry.start_offset));
+                let epochs = [(first.epoch, *from)].into_iter().chain(inside.map(|e| (e.epoch, e.start_offset)));
+                Outcome::Copied(RemoteSegment {
+                    object,
+                    start: *from,
+                    end: segment.end,
+                    bytes,
+                    tail: 1,
+                    max_timestamp: NOW,
+                    aborted_from: None,
+                    epochs: epochs.collect(),
+                })
+            }
         };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
-        assert_eq!(self.call(&request, 7).await.topics[0].error_code, ErrorCode::NONE);
-    }
-
-    async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
-        let connection = self.broker().connect((Ipv4Addr::LOCALHOST, 1).into(), Listener::Client, "PLAINTEXT".into());
-        let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
-        match self.broker().handle(&connection, frame).await {
-            Reply::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
-            other => panic!("{} {version}: {other:?}", R::KEY),
+        let outcome = match outcome {
+            Outcome::Copied(segment) if fate == 2 => Outcome::Failed(Some(segment.object)),
+            _ if fate == 2 => Outcome::Failed(None),
+            outcome => outcome,
+        };
+        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Rejected);
+        let broker = &mut self.brokers[index];
+        broker.manager.done(&task, outcome);
+        if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
+            broker.log_start = broker.log_start.max(state.log_start);
+            // Its disk keeps nothing that is copied.
+            let gone = broker.ends.iter().copied().filter(|end| *end <= copied.max(broker.log_start)).max();
+            broker.start = broker.start.max(gone.unwrap_or(0));
         }
+        !has_failed
     }
 
-    /// Appends records of 300 KB, so that every fourth closes a segment.
-    async fn produce(&mut self, count: usize) {
-        for _ in 0..count {
-            assert_eq!(self.append("flights", NOW + self.next).await, self.next);
-            self.next += 1;
+    fn elect(&mut self, broker: usize) {
+        self.leader = broker;
+        let epoch = self.epoch() + 1;
+        self.epochs.retain(|entry| entry.start_offset < self.end);
+        self.epochs.push(EpochEntry { epoch, start_offset: self.end });
+        self.brokers[broker].manager = RemoteLogManager::new(epoch);
+    }
+
+    fn check(&self) {
+        let Some((_, state)) = self.store.newest() else {
+            return assert!(self.brokers.iter().all(|broker| broker.start == 0));
+        };
+        for segment in &state.segments {
+            assert!(self.store.objects.contains(&segment.object), "{} is missing", segment.object);
         }
-    }
-
-    /// Appends one such record, and returns its offset.
-    async fn append(&self, topic: &str, timestamp: i64) -> i64 {
-        let partition = self.broker().open_partition(topic, 0).await.unwrap();
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        builder.append(timestamp, None, Some(&vec![b'x'; 300_000]), std::iter::empty());
-        partition.append(builder.build().unwrap(), self.clock.now()).unwrap().first_offset
-    }
-
-    /// Lets the broker copy, and delete what is copied.
-    async fn work(&self) {
-        for seconds in [31, 301] {
-            self.clock.advance(Duration::from_secs(seconds));
-            self.clock.settled().await;
+        let mut at = state.log_start;
+        for segment in &state.segments {
+            assert!(segment.start <= at && segment.end > at, "records from {at} on are missing in {state:?}");
+            at = segment.end;
         }
-    }
-
-    async fn restart(&mut self) {
-        self.broker.take().unwrap().kill().await;
-        self.broker = Some(open(&self.fs, &self.clock, &self.store, self.properties).await);
-    }
-
-    async fn fetch(&self, fetch_offset: i64) -> PartitionData {
-        self.fetch_at_most(1 << 20, fetch_offset).await
-    }
-
-    async fn fetch_at_most(&self, partition_max_bytes: i32, fetch_offset: i64) -> PartitionData {
-        let partition = FetchPartition { fetch_offset, partition_max_bytes, ..Default::default() };
-        let topic = FetchTopic { topic: Str::from("flights"), partitions: vec![partition], ..Default::default() };
-        let request = FetchRequest { max_bytes: 1 << 20, topics: vec![topic], ..Default::default() };
-        self.call(&request, 11).await.responses.remove(0).partitions.remove(0)
-    }
-
-    /// Returns the offsets of all records from `from` on, as a consumer reads them.
-    async fn read(&self, from: i64) -> Vec<i64> {
-        let mut offsets = Vec::new();
-        let mut next = from;
-        while next < self.next {
-            let data = self.fetch(next).await;
-            assert_eq!(data.error_code, ErrorCode::NONE, "at offset {next}");
-            let records = data.records.unwrap().0;
-            for batch in batches(&records) {
-                let batch = batch.unwrap();
-                offsets.push(batch.base_offset());
-                next = batch.next_offset();
-            }
+        for broker in &self.brokers {
+            assert!(broker.start <= at.max(state.log_start), "{} is neither here nor there", broker.start - 1);
         }
-        offsets
-    }
-
-    /// Returns what ListOffsets finds for this timestamp in each of these topics.
-    async fn list_offsets(&self, topics: &[&str], timestamp: i64, timeout_ms: i32) -> Vec<(ErrorCode, i64)> {
-        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
-        let topic = |name: &&str| ListOffsetsTopic { name: (*name).into(), partitions: partitions.clone() };
-        let topics = topics.iter().map(topic).collect();
-        let request = ListOffsetsRequest { replica_id: -1, topics, timeout_ms, ..Default::default() };
-        let found = self.call(&request, 10).await.topics.into_iter().flat_map(|topic| topic.partitions);
-        found.map(|found| (found.error_code, found.offset)).collect()
-    }
-
-    async fn names(&self) -> BTreeSet<String> {
-        let found: Vec<_> = self.objects.list(None).try_collect().await.unwrap();
-        found.iter().map(|meta| meta.location.to_string()).collect()
-    }
-
-    /// Returns the names of the segments in the store.
-    async fn segments(&self) -> BTreeSet<String> {
-        self.names().await.into_iter().filter(|name| !name.contains("/state/")).collect()
-    }
-
-    async fn local_start(&self) -> i64 {
-        self.broker().open_partition("flights", 0).await.unwrap().local_log_start_offset()
     }
 }
 
-async fn open(
-    fs: &MemoryFs,
-    clock: &Arc<ManualClock>,
-    store: &FaultyStore,
-    properties: &[(&str, &str)],
-) -> Arc<Broker> {
-    let given = [
-        ("log.dirs", "/data"),
-        ("offsets.topic.num.partitions", "1"),
-        ("remote.log.storage.system.enable", "true"),
-        ("object.store.url", "memory://"),
-        ("remote.fetch.max.wait.ms", "600000"),
-    ];
-    let url = properties.iter().find(|(name, _)| *name == "object.store.url").map_or("faulty", |(_, url)| *url);
-    let options = BrokerOptions {
-        properties: Arc::new(Values::broker(given.iter().chain(properties).copied()).unwrap().0),
-        clock: clock.clone(),
-        socket_clock: SystemClock::shared(),
-        transport: Tcp::shared(),
-        metrics: Metrics::default(),
-        file_system: StrictFs::as_on_windows(Arc::new(fs.clone())),
-        durable: false,
-        cluster_id: None,
-        controller_listener: None,
-        voters: Vec::new(),
-        tables: None,
-        object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), url)),
-    };
-    let broker = Broker::open(options).await.unwrap();
-    let endpoint = BrokerEndpoint { name: "PLAINTEXT".into(), host: "h".into(), port: 9092, security_protocol: 0 };
-    broker.join(vec![endpoint]).await.unwrap();
-    broker
-}
-
-#[tokio::test]
-async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
-    for lost in [Fate::Refused, Fate::AnswerLost] {
-        for killed_at in 0.. {
-            let mut world = World::new().await;
-            world.produce(11).await;
-            // From this request on, the store does not answer.
-            let requests = Arc::new(AtomicUsize::new(0));
-            let counted = requests.clone();
-            world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
-                now if now < killed_at => Fate::Works,
-                now if now == killed_at => lost,
-                _ => Fate::Refused,
-            });
-            world.work().await;
-            world.restart().await;
-            world.store.set(|_, _| Fate::Works);
-            world.produce(4).await;
-            for _ in 0..3 {
-                world.work().await;
+proptest! {
+    #[test]
+    fn no_record_is_lost_and_no_object_is_left(
+        steps in proptest::collection::vec((0u8..12, 0u8..3, 0usize..2), 0..250),
+        retention in proptest::option::of(5u64..60),
+    ) {
+        let mut world = World::new(retention);
+        for (what, fate, broker) in steps {
+            match what {
+                0 | 1 => world.end += 1 + i64::from(fate) * 4,
+                // Each replica closes its segments at other offsets.
+                2 | 3 => {
+                    let end = world.end;
+                    world.brokers[broker].ends.push(end);
+                }
+                4 if fate == 0 => world.elect(broker),
+                // A restart within the same epoch.
+                5 if fate == 0 => {
+                    let epoch = world.brokers[broker].manager.epoch();
+                    world.brokers[broker].manager = RemoteLogManager::new(epoch);
+                }
+                // The other broker may still consider itself leader.
+                _ => _ = world.step(broker, fate),
             }
-            assert!(world.local_start().await >= 12, "killed at request {killed_at}");
-            assert_eq!(world.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
-            let segments = world.segments().await;
-            let offsets = |name: &String| name.rsplit('/').next().unwrap()[..23].to_owned();
-            let ranges: BTreeSet<String> = segments.iter().map(offsets).collect();
-            assert_eq!(ranges.len(), segments.len(), "killed at request {killed_at}, {lost:?}: {segments:?}");
-            if requests.load(Ordering::Relaxed) <= killed_at {
-                assert!(killed_at > 10);
+            world.check();
+        }
+        // An earlier leader may have left an object after the sweep of this one. The next leader finds it.
+        let leader = world.leader;
+        world.elect(leader);
+        for _ in 0..400 {
+            if !world.step(leader, 0) && world.brokers[leader].manager.next(&world.local(leader), NOW).is_none() {
                 break;
             }
         }
-    }
-}
-
-#[tokio::test]
-async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
-    let mut world = World::with(&[IMPATIENT]).await;
-    world.produce(8).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6);
-    world.store.set(|_, _| Fate::Refused);
-    world.produce(16).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6, "what is not copied stays here");
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| Fate::Hangs);
-    world.restart().await;
-    // The consumer gets nothing, and asks again.
-    let data = world.fetch(0).await;
-    assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| Fate::Works);
-    world.restart().await;
-    world.work().await;
-    world.work().await;
-    assert!(world.local_start().await >= 21);
-    assert_eq!(world.read(0).await.len(), 24);
-}
-
-#[tokio::test]
-async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
-    for keeps_folder in [false, true] {
-        let mut world = World::new().await;
-        world.produce(8).await;
-        world.work().await;
-        world.broker.take().unwrap().stop(false).await.unwrap();
-        let folder = Path::new("/data/flights-0");
-        for entry in world.fs.list(folder).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
-            world.fs.remove_file(&folder.join(&entry.name)).unwrap();
+        world.check();
+        prop_assert_eq!(world.brokers[leader].manager.next(&world.local(leader), NOW), None);
+        if let Some((_, state)) = world.store.newest().filter(|(_, state)| state.leader_epoch == world.epoch()) {
+            let named: BTreeSet<String> = state.segments.into_iter().map(|segment| segment.object).collect();
+            prop_assert_eq!(&world.store.objects, &named);
         }
-        if !keeps_folder {
-            world.fs.remove_dir_all(folder).unwrap();
-        }
-        world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
-        // The last two records were in the open segment.
-        world.next = 6;
-        world.produce(1).await;
-        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_folder}");
     }
 }
 
-#[tokio::test]
-async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
-    let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
-    world.produce(20).await;
-    world.work().await;
-    assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
-    // The second request is that of the cache. A third one would fail.
-    let mut fates = [Fate::Hangs, Fate::Works].into_iter();
-    world.store.set(move |_, _| fates.next().unwrap_or(Fate::Refused));
-    assert!(world.fetch(0).await.records.unwrap().is_empty());
-    // The first segment has three records.
-    world.next = 3;
-    for _ in 0..2 {
-        assert_eq!(world.read(0).await, [0, 1, 2]);
+#[test]
+fn records_that_an_unclean_election_lost_leave_the_store() {
+    let mut world = World::new(None);
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    assert_eq!(world.store.newest().unwrap().1.end(), Some(8));
+    // The new leader has only the first six records, and writes others after them.
+    world.epochs.push(EpochEntry { epoch: 2, start_offset: 6 });
+    world.brokers[1].ends = vec![9];
+    world.brokers[1].manager = RemoteLogManager::new(2);
+    while world.step(1, 0) {}
+    let (_, state) = world.store.newest().unwrap();
+    let ranges: Vec<_> = state.segments.iter().map(|segment| (segment.start, segment.end)).collect();
+    assert_eq!(ranges, [(0, 4), (4, 6), (6, 9)]);
+    assert_eq!([state.epoch_of(5), state.epoch_of(6)], [1, 2]);
+    // The old leader notices that it was replaced.
+    world.brokers[0].ends.push(10);
+    world.end = 12;
+    while world.step(0, 0) {}
+    assert_eq!(world.store.newest().unwrap().1, state);
+}
+
+#[test]
+fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
+    let mut world = World::new(None);
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    assert_eq!(world.store.objects.len(), 2);
+    let local = Local { tiering: None, log_start: 8, ..world.local(0) };
+    let manager = &mut world.brokers[0].manager;
+    let Some(Task::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
+    assert!(state.segments.is_empty() && state.garbage.len() == 2);
+    let task = Task::Write { number, state: state.clone() };
+    manager.done(&task, Outcome::Written);
+    assert_eq!(manager.next(&local, NOW), Some(Task::Delete(state.garbage.clone())));
+    manager.done(&Task::Delete(state.garbage), Outcome::Deleted);
+    assert_eq!(manager.next(&local, NOW), None);
+}
+
+#[test]
+fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
+    let mut world = World::new(None);
+    world.end = 14;
+    world.brokers[0].ends = vec![4];
+    while world.step(0, 0) {}
+    let older = world.store.newest();
+    world.brokers[0].ends.push(8);
+    while world.step(0, 0) {}
+    world.brokers[0].ends.push(12);
+    for (found, lacking) in [(None, 0..8), (older, 4..8)] {
+        let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
+        manager.done(&Task::Load, Outcome::Loaded(found));
+        assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
+        assert!(manager.next(&Local { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
     }
 }
 
-#[tokio::test]
-async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
-    for properties in [&[("object.store.url", "file:///store")][..], &[]] {
-        let mut world = World::with(properties).await;
-        world.produce(20).await;
-        world.work().await;
-        for limit in [i32::MIN, -1, 0, 1, 61, 300_000] {
-            // Also across the end of a segment.
-            for offset in 0..8 {
-                let records = world.fetch_at_most(limit, offset).await.records.unwrap().0;
-                let found: Vec<_> = batches(&records).map(|batch| batch.unwrap().base_offset()).collect();
-                assert_eq!(found, [offset], "limit {limit}, {properties:?}");
-            }
-        }
-        let old = world.broker().partitions.remote_segments.clone().unwrap();
-        let counts = old.traffic().counts();
-        assert_eq!(counts["flights"][Direction::Read as usize].errors, 0, "{properties:?}");
+#[test]
+fn only_retention_by_size_passes_the_limit_of_a_table() {
+    let mut world = World::new(None);
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    for (retention_bytes, expected) in [(None, 4), (Some(1), 8)] {
+        let local = Local { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
+        let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
+            panic!("no write")
+        };
+        assert_eq!(state.log_start, expected);
     }
 }
 
-#[tokio::test]
-async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
-    let mut world = World::new().await;
-    world.produce(8).await;
-    world.work().await;
-    assert!(!world.segments().await.is_empty());
-    world.store.set(|_, _| Fate::Refused);
-    let request = DeleteTopicsRequest { topic_names: vec!["flights".into()], timeout_ms: 30_000, ..Default::default() };
-    assert_eq!(world.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
-    world.work().await;
-    world.restart().await;
-    assert!(!world.names().await.is_empty());
-    world.store.set(|_, _| Fate::Works);
-    world.work().await;
-    assert_eq!(world.names().await, BTreeSet::new());
-}
-
-#[tokio::test]
-async fn retention_deletes_in_the_store_and_an_offset_before_it_is_out_of_range() {
-    let mut world = World::new().await;
-    world.produce(20).await;
-    world.work().await;
-    world.clock.advance(Duration::from_secs(8 * 24 * 3600));
-    world.clock.settled().await;
-    world.work().await;
-    world.work().await;
-    assert_eq!(world.segments().await, BTreeSet::new());
-    assert_eq!(world.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
-    world.produce(1).await;
-    assert_eq!(world.read(20).await, [20]);
-}
-
-#[tokio::test]
-async fn a_limit_slows_copies_down() {
-    let mut world = World::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
-    world.produce(8).await;
-    world.clock.advance(Duration::from_secs(31));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
-    world.clock.advance(Duration::from_secs(10));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 2);
-}
-
-#[tokio::test]
-async fn a_limit_slows_reads_down() {
-    let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
-    world.produce(8).await;
-    world.work().await;
-    let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
-    assert!(has_records(0).await);
-    assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only remote records are limited");
-    world.clock.advance(Duration::from_secs(100));
-    assert!(has_records(3).await);
-}
-
-#[tokio::test]
-async fn the_largest_timestamp_may_be_in_the_store() {
-    let mut world = World::new().await;
-    world.produce(4).await;
-    world.next = world.append("flights", NOW + 1_000).await + 1;
-    world.produce(6).await;
-    world.work().await;
-    assert!(world.local_start().await > 4);
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
-    let newest = world.append("flights", NOW + 1_001).await;
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
-}
-
-#[tokio::test]
-async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
-    let mut world = World::new().await;
-    let partition = world.broker().open_partition("flights", 0).await.unwrap();
-    let synced = |stored_end| {
-        let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
-        local.segments.iter().filter(|segment| segment.is_closed).count()
-    };
-    world.produce(8).await;
-    assert_eq!(synced(None), 2);
-    world.produce(3).await;
-    assert_eq!([synced(None), synced(Some(3)), synced(Some(6))], [2, 2, 3]);
+#[test]
+fn a_changed_config_is_written_without_a_new_segment() {
+    let mut world = World::new(None);
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    let topic = TopicInfo { configs: [("retention.ms".to_owned(), "-1".to_owned())].into(), ..TopicInfo::default() };
+    let local = Local { topic: topic.clone(), ..world.local(0) };
+    let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
+    assert_eq!((state.topic, state.configured_at), (topic, NOW));
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use strandline_arrow::plan::Made;
-use strandline_arrow::source::LocalPartition;
-use strandline_arrow::{Binary, LogSource, Scan, ScanOptions, Shape, TableOptions, TablePlan};
 use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::{Field, Ids, Schema, Type};
 use strandline_record::{BatchBuilder, BatchOptions};
+use strandline_scan::plan::Made;
+use strandline_scan::source::LocalPartition;
+use strandline_scan::{Binary, LogSource, Scan, ScanOptions, Shape, TableOptions, TablePlan};
 use tempfile::TempDir;
 
 use crate::log::{NOW, open};

@@ -67,7 +67,7 @@ def test_each_name_that_the_bindings_call_exists() -> None:
     assert ("strandline.scan", "Scan") in names
     assert [(module, name) for module, name in names if not hasattr(import_module(module), name)] == []
     # A name that is spelled elsewhere would not be checked.
-    sources = (Path(__file__).parents[3] / "src").glob("python*/**/*.rs")
+    sources = (Path(__file__).parents[3] / "src" / "bindings").rglob("*.rs")
     assert [file.name for file in sources if re.search(r'import\((py, )?"strandline', file.read_text())] == []
 
 

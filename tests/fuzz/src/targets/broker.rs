@@ -83,7 +83,7 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        tables: Some(strandline_tables::PROVIDER),
+        tables: Some(strandline_iceberg_sink::PROVIDER),
         object_store: None,
     };
     let broker = Broker::open(options).await.expect("what a broker left, a broker opens");

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
-use strandline_arrow::schema::OnError;
-use strandline_arrow::source::LocalPartition;
-use strandline_arrow::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, Shape};
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{Handles, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
+use strandline_scan::schema::OnError;
+use strandline_scan::source::LocalPartition;
+use strandline_scan::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, Shape};
 
 use crate::arrays::Bytes;
 use crate::within;

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use strandline_files::Source;
+use strandline_load::Source;
 
 /// Checks one input: a file that can be read yields the same bytes twice.
 pub fn run(bytes: &[u8]) {

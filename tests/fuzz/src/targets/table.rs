@@ -6,8 +6,8 @@
 //! ```
 
 use arrow_array::{RecordBatch, UInt64Array};
-use strandline_arrow::plan::{Made, Placed};
-use strandline_arrow::{TableOptions, TablePlan};
+use strandline_scan::plan::{Made, Placed};
+use strandline_scan::{TableOptions, TablePlan};
 
 use crate::arrays::{Bytes, array};
 use crate::within;

@@ -1,0 +1,263 @@
+//! Transactions of a producer, as `with` and `async with` blocks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::{Either, ready};
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+use strandline_client::{ClientError, Result};
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime::call::{Call, faces, nothing};
+use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::log::Level;
+use strandline_python_runtime::{Home, errors, log};
+use strandline_python_scan::stream;
+
+use crate::consumer::group_offsets;
+use crate::producer_state::Inner;
+
+/// A transaction of a `Producer`: the result of `Producer.transaction`, to be used with `with`.
+///
+/// All records that the producer sends within the block belong to the transaction. It is committed at the end of the
+/// block, and aborted if the block raises an exception. Consumers with `isolation_level="read_committed"` see all of its
+/// records after the commit, and none of them before the commit or after an abort.
+///
+/// Examples
+/// --------
+/// >>> from strandline import Cluster
+/// >>> with Cluster() as cluster, cluster.producer(transactional_id="billing") as producer:
+/// ...     with producer.transaction():
+/// ...         _ = producer.send("invoices", "invoice 1")
+/// ...         _ = producer.send("ledger", "42.00")
+/// ...     with producer.transaction() as tx:
+/// ...         _ = producer.send("invoices", "invoice 2")
+/// ...         tx.abort()
+/// ...     options = {"start": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
+/// ...     [message.value for message in cluster.consumer("invoices", **options)]
+/// [b'invoice 1']
+#[pyclass(frozen, module = "strandline")]
+pub struct Transaction(Shared);
+
+/// A transaction of an `AsyncProducer`, to be used with `async with`; otherwise like `Transaction`.
+///
+/// Examples
+/// --------
+/// >>> import asyncio
+/// >>> from strandline import Cluster
+/// >>> async def main():
+/// ...     async with Cluster() as cluster, cluster.async_producer(transactional_id="billing") as producer:
+/// ...         async with producer.transaction():
+/// ...             first = producer.send("invoices", "invoice 1")
+/// ...             second = producer.send("invoices", "invoice 2")
+/// ...         return (await first).offset, (await second).offset
+/// >>> asyncio.run(main())
+/// (0, 1)
+#[pyclass(frozen, module = "strandline")]
+pub struct AsyncTransaction(Shared);
+
+/// The state of both classes.
+struct Shared {
+    inner: Home<Arc<Inner>>,
+    /// Set between the begin and the end of the transaction.
+    is_open: Arc<AtomicBool>,
+}
+
+impl Shared {
+    fn new(inner: &Arc<Inner>) -> Shared {
+        Shared { inner: Home::new("transaction", inner.clone()), is_open: Arc::default() }
+    }
+
+    fn begin(&self, it: Py<PyAny>) -> PyResult<Call> {
+        let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+        let beginning = async move {
+            inner.sender().begin_transaction().await?;
+            is_open.store(true, Ordering::Release);
+            Ok(())
+        };
+        Ok(Call::new(beginning, move |_, ()| Ok(it)))
+    }
+
+    /// Ends the transaction after its block, which may have raised an exception.
+    fn end(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        let has_failed = exception.get_item(0).is_ok_and(|kind| !kind.is_none());
+        let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+        let ending = async move {
+            if !is_open.swap(false, Ordering::AcqRel) {
+                return Ok(());
+            }
+            if has_failed { inner.abort().await } else { inner.commit().await }
+        };
+        let ended = move |py: Python<'_>, ended: Result<()>| match ended {
+            Err(error) if has_failed => {
+                // The block's own exception is the one to be raised.
+                log::now(py, Level::Warning, &format!("could not abort a transaction: {error}"))?;
+                Ok(py.None())
+            }
+            ended => ended.map(|()| py.None()).map_err(errors::client),
+        };
+        Ok(Call::raw(ending, ended).whole())
+    }
+
+    fn repr(&self, class: &str) -> String {
+        let state = if self.is_open.load(Ordering::Acquire) { "open" } else { "not open" };
+        format!("<{class}, {state}>")
+    }
+}
+
+impl Inner {
+    /// Returns `PRODUCER_FENCED` instead of an error about an old epoch, if another producer is the reason.
+    async fn with_reason(&self, error: ClientError) -> ClientError {
+        if error.code() != Some(ErrorCode::INVALID_PRODUCER_EPOCH) || !self.sender().must_abort() {
+            return error;
+        }
+        // The commit of a failed transaction commits nothing: it finds out whether the transaction timed out.
+        self.flush().await;
+        let reason = self.sender().commit_transaction().await.err();
+        reason.filter(|reason| reason.code() == Some(ErrorCode::PRODUCER_FENCED)).unwrap_or(error)
+    }
+
+    /// Commits the transaction. If a record was not written, it is aborted instead, and the error is returned.
+    async fn commit(&self) -> Result<()> {
+        self.flush().await;
+        let committed = self.sender().commit_transaction().await;
+        if self.sender().must_abort()
+            && let Err(error) = self.abort().await
+        {
+            log::soon(Level::Warning, format!("could not abort a transaction: {error}"));
+        }
+        committed
+    }
+
+    /// Aborts the transaction.
+    async fn abort(&self) -> Result<()> {
+        // No record that waits for its topic may get into the next transaction.
+        self.sender().refuse_records()?;
+        self.let_queued_records_fail().await;
+        self.sender().abort_transaction().await
+    }
+}
+
+impl Transaction {
+    /// Creates a transaction, which begins when its block is entered.
+    pub fn new(inner: &Arc<Inner>) -> Transaction {
+        Transaction(Shared::new(inner))
+    }
+}
+
+impl AsyncTransaction {
+    /// Creates a transaction, which begins when its block is entered.
+    pub fn new(inner: &Arc<Inner>) -> AsyncTransaction {
+        AsyncTransaction(Shared::new(inner))
+    }
+}
+
+fn not_open() -> ClientError {
+    ClientError::invalid("the transaction is not open: use it within its `with` block")
+}
+
+faces! {
+    Shared
+    waits {
+        /// Commit offsets of a consumer's group with the transaction: they take effect if it is committed.
+        ///
+        /// So a program that reads messages, and writes what follows from them, handles each message exactly once, even
+        /// if it is killed and started again. After an abort the consumer continues after the messages that it
+        /// returned: seek to `consumer.committed()` to handle them again.
+        ///
+        /// Parameters
+        /// ----------
+        /// consumer : Consumer, AsyncConsumer or Stream
+        ///     With a `group_id`, and with `enable_auto_commit=False` or, for a stream, `commit=False`.
+        /// offsets : dict or Message, optional
+        ///     As in `Consumer.commit`. By default the offsets after all returned messages; in a handler of
+        ///     `Consumer.process`, those of its partition with its message as done.
+        ///
+        /// Raises
+        /// ------
+        /// IllegalGenerationError, UnknownMemberIdError, RebalanceInProgressError
+        ///     If the partitions now belong to another member. The transaction can then only be aborted.
+        /// InvalidRequestError
+        ///     If the consumer has no group, or commits its offsets itself.
+        ///
+        /// Examples
+        /// --------
+        /// >>> from strandline import Cluster
+        /// >>> with Cluster() as cluster, cluster.producer(transactional_id="copy") as producer:
+        /// ...     with cluster.producer() as orders:
+        /// ...         _ = orders.send("orders", "order 1")
+        /// ...     options = {"start": "earliest", "enable_auto_commit": False}
+        /// ...     with cluster.consumer("orders", group_id="copy", **options) as consumer:
+        /// ...         messages = consumer.poll(timeout=30)
+        /// ...         with producer.transaction() as tx:
+        /// ...             for message in messages:
+        /// ...                 _ = producer.send("invoices", message.value)
+        /// ...             tx.send_offsets(consumer)
+        /// ...         [committed.offset for committed in consumer.committed().values()]
+        /// [1]
+        #[pyo3(signature = (consumer, offsets=None))]
+        fn send_offsets(&self, py, consumer: &Bound<'_, PyAny>, offsets: Option<&Bound<'_, PyAny>>) -> Call {
+            let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+            let group_offsets = match stream::offsets_to_send(consumer)? {
+                Some(_) if offsets.is_some() => {
+                    return Err(errors::invalid("a stream commits the offsets of its returned rows: leave out offsets"));
+                }
+                Some(of_stream) => Either::Left(ready(Ok(of_stream))),
+                None => Either::Right(group_offsets(consumer, offsets)?),
+            };
+            let sending = async move {
+                if !is_open.load(Ordering::Acquire) {
+                    return Err(not_open());
+                }
+                let (committer, offsets) = group_offsets.await?;
+                match inner.sender().send_offsets(&committer, &offsets).await {
+                    Err(error) => Err(inner.with_reason(error).await),
+                    sent => sent,
+                }
+            };
+            Ok(Call::new(sending, nothing))
+        }
+
+        /// Abort the transaction before the end of its block. The rest of the block cannot send records.
+        fn abort(&self, py) -> Call {
+            let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+            let aborting = async move {
+                if !is_open.swap(false, Ordering::AcqRel) {
+                    return Err(not_open());
+                }
+                inner.abort().await
+            };
+            Ok(Call::new(aborting, nothing).whole())
+        }
+    }
+    plain {}
+    Transaction {
+        fn __enter__(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
+            slf.get().0.begin(slf.as_any().clone().unbind())?.wait(slf.py())
+        }
+
+        #[pyo3(signature = (*exception))]
+        fn __exit__(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
+            self.0.end(exception)?.wait(py).map(drop)
+        }
+
+        fn __repr__(&self) -> String {
+            self.0.repr("Transaction")
+        }
+    }
+    AsyncTransaction {
+        fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
+            let beginning = slf.get().0.begin(slf.as_any().clone().unbind())?;
+            Ok(beginning.later("AsyncTransaction.__aenter__", slf))
+        }
+
+        #[pyo3(signature = (*exception))]
+        fn __aexit__(slf: &Bound<'_, Self>, exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
+            Ok(slf.get().0.end(exception)?.later("AsyncTransaction.__aexit__", slf))
+        }
+
+        fn __repr__(&self) -> String {
+            self.0.repr("AsyncTransaction")
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Converts Rust's errors to Python's exceptions.
+//!
+//! The classes are in `strandline/errors.py`, created from [`ErrorCode`]'s table: each code has one, with `code`,
+//! `name` and `retriable`. The client's own errors have Kafka's codes where Kafka's client would use them (a timeout is
+//! REQUEST_TIMED_OUT); only a few have classes of their own.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyOSError, PyRuntimeError, PyTimeoutError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyType};
+use strandline_broker::OpenError;
+use strandline_client::ClientError;
+use strandline_cluster::{LocalError, StartError};
+use strandline_config::ConfigError;
+use strandline_log::StorageError;
+use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
+use strandline_registry::client::RegistryError;
+use strandline_scan::ScanError;
+use strandline_snapshot::CopyError;
+
+/// Returns the table from which `strandline.errors` creates its classes: code, name, whether retriable, and meaning.
+#[pyfunction]
+pub fn _error_table() -> Vec<(i16, &'static str, bool, &'static str)> {
+    let errors = ErrorCode::all().filter(|code| !code.is_none());
+    errors.map(|code| (code.code(), code.name(), code.retriable(), code.message())).collect()
+}
+
+/// Creates an exception of the class for a code.
+pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
+    Python::attach(|py| {
+        let make = || -> PyResult<PyErr> {
+            let class = match names::errors::_BY_CODE.get(py)?.cast::<PyDict>()?.get_item(code.code())? {
+                Some(class) => class.cast_into::<PyType>()?,
+                None => names::errors::KafkaError.get(py)?.clone().cast_into::<PyType>()?,
+            };
+            let error = PyErr::from_type(class, (sentence,));
+            if !code.is_known() {
+                error.value(py).setattr("code", code.code())?;
+            }
+            Ok(error)
+        };
+        make().unwrap_or_else(|error| error)
+    })
+}
+
+/// Creates an exception of a class of `strandline.errors` that has no code of its own.
+fn named(class: &names::Name, sentence: String) -> PyErr {
+    if std::ptr::eq(class, &names::errors::ClosedError) {
+        crate::sleep_if_ending();
+    }
+    Python::attach(|py| {
+        let make = || -> PyResult<PyErr> {
+            let class = class.get(py)?.clone().cast_into::<PyType>()?;
+            Ok(PyErr::from_type(class, (sentence,)))
+        };
+        make().unwrap_or_else(|error| error)
+    })
+}
+
+/// Converts an error of the client.
+pub fn client(error: ClientError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        ClientError::Kafka { code, .. } => coded(code, sentence),
+        ClientError::Timeout { .. } => coded(ErrorCode::REQUEST_TIMED_OUT, sentence),
+        ClientError::Tls { .. } => named(&names::errors::TlsError, sentence),
+        ClientError::Disconnected { .. } => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
+        ClientError::UnsupportedVersion { .. } | ClientError::Request(_) => {
+            coded(ErrorCode::UNSUPPORTED_VERSION, sentence)
+        }
+        ClientError::Response { .. } => coded(ErrorCode::UNKNOWN_SERVER_ERROR, sentence),
+        ClientError::Batch { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
+        ClientError::Config(_) => coded(ErrorCode::INVALID_CONFIG, sentence),
+        ClientError::Invalid(_) => coded(ErrorCode::INVALID_REQUEST, sentence),
+        ClientError::Truncated { .. } => coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence),
+        ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
+        ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
+        ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
+    }
+}
+
+/// Converts an error of a schema registry.
+pub fn registry(error: RegistryError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        RegistryError::Unreachable(_) => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
+        RegistryError::Refused { .. } | RegistryError::Schema(_) => {
+            named(&names::errors::SchemaRegistryError, sentence)
+        }
+    }
+}
+
+/// Converts a config error.
+pub fn config(error: &ConfigError) -> PyErr {
+    coded(ErrorCode::INVALID_CONFIG, error.to_string())
+}
+
+/// Creates the exception for a timeout: the condition that was not met, and how long the wait was.
+pub fn timed_out(what: &str, after: Option<Duration>) -> PyErr {
+    coded(ErrorCode::REQUEST_TIMED_OUT, format!("{what} after {:?}", after.unwrap_or_default()))
+}
+
+/// Creates the exception for an invalid argument; the sentence says what is valid.
+pub fn invalid(sentence: impl Into<String>) -> PyErr {
+    coded(ErrorCode::INVALID_REQUEST, sentence.into())
+}
+
+/// Creates the exception for the use of a closed object.
+pub fn closed(what: &str) -> PyErr {
+    named(&names::errors::ClosedError, format!("the {what} is closed"))
+}
+
+/// Creates the exception for the use of a parent's object in its forked child.
+pub(crate) fn forked(what: &str) -> PyErr {
+    named(
+        &names::errors::ForkedError,
+        format!("this {what} was created before os.fork(): create a new one in the child process"),
+    )
+}
+
+/// Creates the subclass of `OSError` for an error number of the system.
+fn os_error(number: Option<i32>, sentence: String) -> PyErr {
+    match number {
+        // The numbers of Windows are not those of `errno`: Python translates its fourth argument.
+        Some(number) if cfg!(windows) => PyOSError::new_err((0, sentence, None::<String>, number)),
+        _ => PyOSError::new_err((number, sentence)),
+    }
+}
+
+/// Converts an error of one of the brokers to an exception.
+pub fn local(error: LocalError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        LocalError::Start { source, .. } => started(sentence, &source),
+        LocalError::Stop { .. } => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+        LocalError::DataDir { source, .. } => os_error(source.raw_os_error(), sentence),
+        LocalError::Unknown { .. } | LocalError::CannotRefuse { .. } | LocalError::CannotRefuseTopic { .. } => {
+            invalid(sentence)
+        }
+        LocalError::Copy(error) => copy(&error),
+        LocalError::Members(_) => invalid(sentence),
+        LocalError::Client(error) => client(error),
+        LocalError::State { .. } | LocalError::NoRefusal { .. } => PyRuntimeError::new_err(sentence),
+        LocalError::StillUp { .. }
+        | LocalError::Late { .. }
+        | LocalError::NotRefused { .. }
+        | LocalError::Unhealthy { .. } => PyTimeoutError::new_err(sentence),
+    }
+}
+
+/// Returns the exception for a fork, a snapshot or a restore that failed.
+pub fn copy(error: &CopyError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        CopyError::File { source, .. } if source.raw_os_error().is_some() => os_error(source.raw_os_error(), sentence),
+        CopyError::UnknownTopic(_) => coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence),
+        CopyError::Leaderless { .. } => PyTimeoutError::new_err(sentence),
+        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+    }
+}
+
+/// Converts an error to an exception.
+pub fn scan(error: ScanError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        ScanError::Invalid(_) => PyValueError::new_err(sentence),
+        ScanError::Gone { .. } | ScanError::Cut { .. } | ScanError::Removed { .. } => {
+            coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence)
+        }
+        ScanError::Read { .. } | ScanError::Store(_) => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+        ScanError::Batch { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
+        ScanError::Decode { .. } | ScanError::Field { .. } | ScanError::Outgrown | ScanError::Arrow(_) => {
+            coded(ErrorCode::INVALID_RECORD, sentence)
+        }
+        ScanError::Client(error) => client(error),
+        ScanError::Registry(error) => registry(error),
+    }
+}
+
+/// Returns the exception for an error of a log's files.
+pub fn storage(error: StorageError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        StorageError::Io { source, .. } => os_error(source.raw_os_error(), sentence),
+        StorageError::NoDataDir { .. } => PyValueError::new_err(sentence),
+        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+    }
+}
+
+/// Converts the error of a broker's start to an exception.
+pub fn started(mut sentence: String, error: &StartError) -> PyErr {
+    sentence.extend(of_earlier_cluster(error));
+    match error.errno() {
+        Some(errno) => os_error(Some(errno), sentence),
+        None => coded(error.code(), sentence),
+    }
+}
+
+/// Returns what to do if an earlier cluster of this process may hold what a new one needs, as after a notebook's cell was run
+/// again.
+fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
+    match error {
+        StartError::Bind { source, .. } if source.kind() == ErrorKind::AddrInUse => {
+            Some(". If a cluster that this process started before uses it, close() that one first")
+        }
+        StartError::Open(OpenError::Log(StorageError::Locked { holder, .. }))
+            if *holder == std::process::id().to_string() =>
+        {
+            Some(". That is a cluster which this process started before: close() it first")
+        }
+        _ => None,
+    }
+}

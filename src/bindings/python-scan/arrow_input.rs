@@ -1,0 +1,142 @@
+//! Imports record batches from any object with Arrow's PyCapsule interface.
+//!
+//! An Arrow stream turns an exception of the code behind it into text. So batches of a pyarrow reader are read through
+//! its own Python method, which keeps the exception. [`Interrupted`] keeps interrupts that the code behind a stream has
+//! dropped.
+
+use std::sync::Arc;
+
+use arrow_array::{RecordBatch, RecordBatchIterator};
+use arrow_schema::extension::EXTENSION_TYPE_NAME_KEY;
+use arrow_schema::{ArrowError, Schema};
+use pyo3::exceptions::{PyStopIteration, PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyCapsule;
+use strandline_columns::encoder;
+use strandline_python_names as names;
+use strandline_python_runtime::signals::Raised;
+use strandline_scan::plan::{Made, Placed};
+
+use crate::capsules;
+use crate::table_spec::{Batches, TableSpec};
+
+/// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
+/// `python/strandline/_sending/frames.py`, because their own export changes some columns.
+///
+/// # Errors
+/// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
+pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
+    let options = &spec.options;
+    let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
+    whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
+        Made::Column(name) => Some(name),
+        Made::Null | Made::Object(_) | Made::Rest | Made::RestAndKey => None,
+    }));
+    if let Placed::Column(name) = &options.partition {
+        whole.push(name);
+    }
+    let (keys, values) = (names(&options.key), names(&options.value));
+    let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
+    let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
+    let exported = names::frames::exported.call(data.py(), arguments)?;
+    let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
+    let batches = read(&data)?;
+    if json.is_empty() {
+        return Ok(batches);
+    }
+    let schema = batches.schema();
+    let fields = schema.fields().iter().map(|field| match json.contains(field.name()) {
+        true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
+        false => field.as_ref().clone(),
+    });
+    // The plan of the records uses only the schema of the reader, not those of its batches.
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    Ok(Box::new(RecordBatchIterator::new(batches, schema)))
+}
+
+/// Returns the columns that are named for a key or a value.
+fn names(made: &Made) -> &[String] {
+    match made {
+        Made::Column(name) => std::slice::from_ref(name),
+        Made::Object(names) => names,
+        Made::Null | Made::Rest | Made::RestAndKey => &[],
+    }
+}
+
+/// Returns the batches of an object with Arrow's PyCapsule interface.
+fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
+    let wrong = |cause: ArrowError| {
+        let kind = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyValueError::new_err(format!("data is {kind}, which is not a table: {cause}"))
+    };
+    if data.hasattr("read_next_batch")?
+        && let Some(schema) = data.getattr_opt("schema")?
+        && schema.hasattr("__arrow_c_schema__")?
+    {
+        let schema = schema.call_method0("__arrow_c_schema__")?.cast_into::<PyCapsule>()?;
+        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(wrong)?);
+        let reader = data.clone().unbind();
+        let next =
+            move || Python::attach(|py| next_batch(reader.bind(py))).unwrap_or_else(|error| Some(Err(raise(error))));
+        return Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(next), schema)));
+    }
+    if data.hasattr("__arrow_c_stream__")? {
+        return capsules::batches(data)?.map_err(wrong);
+    }
+    if data.hasattr("__arrow_c_array__")? {
+        let batch = capsules::batch(data)?.map_err(wrong)?;
+        let schema = batch.schema();
+        return Ok(Box::new(RecordBatchIterator::new([Ok(batch)], schema)));
+    }
+    let kind = data.get_type().name()?;
+    Err(PyTypeError::new_err(format!(
+        "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as tables of pyarrow, frames \
+         of polars and pandas, relations of DuckDB and scans do, or be a list of dicts"
+    )))
+}
+
+/// Returns the original exception if the error came from Python code.
+pub fn exception(error: ArrowError) -> Result<PyErr, ArrowError> {
+    match error {
+        ArrowError::ExternalError(cause) => {
+            cause.downcast::<PyErr>().map(|error| *error).map_err(ArrowError::ExternalError)
+        }
+        error => Err(error),
+    }
+}
+
+fn raise(error: PyErr) -> ArrowError {
+    ArrowError::ExternalError(Box::new(error))
+}
+
+/// Returns the next batch of a `pyarrow.RecordBatchReader`, or of an object with the same methods.
+fn next_batch(reader: &Bound<'_, PyAny>) -> PyResult<Option<Result<RecordBatch, ArrowError>>> {
+    match reader.call_method0("read_next_batch") {
+        Err(error) if error.is_instance_of::<PyStopIteration>(reader.py()) => Ok(None),
+        batch => capsules::batch(&batch?).map(Some),
+    }
+}
+
+/// An iterator that raises an interrupt that occurred in the code behind it, even if that code dropped the exception.
+///
+/// Code that catches an interrupt on purpose may still return one last batch and end: then nothing is raised.
+pub struct Interrupted {
+    /// The batches of the table.
+    pub batches: Batches,
+    /// The exception that a signal handler raised while they were read.
+    pub raised: Raised,
+}
+
+impl Iterator for Interrupted {
+    type Item = Result<RecordBatch, ArrowError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let struck_before = self.raised.is_some();
+        let next = match self.batches.next()? {
+            Ok(batch) if !struck_before => return Some(Ok(batch)),
+            Err(ArrowError::ExternalError(cause)) => return Some(Err(ArrowError::ExternalError(cause))),
+            next => next,
+        };
+        Some(self.raised.take().map_or(next, |interrupt| Err(raise(interrupt))))
+    }
+}

@@ -1,0 +1,216 @@
+//! The record batches of a scan, one by one, for libraries with Arrow's PyCapsule interface; and the warning about
+//! fields without a column.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow_array::ffi::to_ffi;
+use arrow_array::ffi_stream::FFI_ArrowArrayStream;
+use arrow_array::{Array, RecordBatch, RecordBatchIterator, RecordBatchReader, StructArray};
+use arrow_schema::{ArrowError, SchemaRef};
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use pyo3::types::PyCapsule;
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Apart, Home, errors};
+use strandline_python_source as source;
+use strandline_scan::{Notices, Progress, Scan, ScanError, ScanReader};
+
+use crate::capsules::{ARRAY, SCHEMA, STREAM};
+
+/// Warns about fields that have no column, if there are any.
+pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
+    if left_out.is_empty() {
+        return Ok(());
+    }
+    let fields: Vec<(&String, &u64)> = left_out.iter().collect();
+    names::scan::_left_out.call(py, (topic, fields)).map(drop)
+}
+
+/// Warns about columns in which values may have become text.
+pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
+    let sentence = |name| {
+        format!(
+            "column {name} had no value when the types were inferred, so it is text, and a number in it becomes text \
+             too: give a schema with its type"
+        )
+    };
+    source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
+}
+
+/// Warns about all that a reader has noted.
+fn warn_of_all(py: Python<'_>, topic: &str, notices: &Notices) -> PyResult<()> {
+    warn(py, topic, &notices.left_out)?;
+    warn_of_untyped(py, &notices.untyped)?;
+    source::warn(py, &Vec::from_iter(notices.warnings.iter().cloned()))
+}
+
+/// A reader for code that may not be Python: at its end it warns about fields that have no column.
+pub struct Warning {
+    topic: String,
+    reader: ScanReader,
+    ended: bool,
+}
+
+impl Warning {
+    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> Warning {
+        Warning { topic: scan.topic().to_owned(), reader, ended: false }
+    }
+}
+
+impl Iterator for Warning {
+    type Item = Result<RecordBatch, ArrowError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = self.reader.next();
+        // Some consumers ask once more at the end.
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) && *self.reader.notices() != Notices::default() {
+            // While the interpreter exits, the warning cannot be shown.
+            let warned = Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
+            return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
+        }
+        next
+    }
+}
+
+impl RecordBatchReader for Warning {
+    fn schema(&self) -> SchemaRef {
+        self.reader.schema()
+    }
+}
+
+/// An iterator over the batches of a scan.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeBatches {
+    inner: Home<Batches>,
+    progress: Arc<Progress>,
+    topic: String,
+    outgrown: AtomicBool,
+}
+
+impl NativeBatches {
+    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> NativeBatches {
+        let (progress, topic) = (reader.progress(), scan.topic().to_owned());
+        let inner = Home::new("scan", Batches::new(reader));
+        NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false) }
+    }
+}
+
+type Next = Result<Option<RecordBatch>, ScanError>;
+
+struct Batches {
+    reader: Arc<Mutex<ScanReader>>,
+    /// The batch that was being read when Ctrl-C ended the wait: it is the next one.
+    coming: Mutex<Option<Apart<Next>>>,
+}
+
+impl Batches {
+    fn new(reader: ScanReader) -> Batches {
+        Batches { reader: Arc::new(Mutex::new(reader)), coming: Mutex::new(None) }
+    }
+
+    fn next(&self, py: Python<'_>) -> PyResult<Next> {
+        let coming = self.coming.lock().take();
+        let mut coming = match coming {
+            Some(coming) => coming,
+            None => {
+                let reader = self.reader.clone();
+                runtime::apart(move || reader.lock().next_batch())?
+            }
+        };
+        let next = runtime::join(py, &mut coming);
+        if next.is_err() {
+            *self.coming.lock() = Some(coming);
+        }
+        next
+    }
+}
+
+#[pymethods]
+impl NativeBatches {
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<NativeBatch>> {
+        let batches = self.inner.get()?;
+        match batches.next(py)? {
+            Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
+            Ok(None) => {
+                let notices = batches.reader.lock().notices().clone();
+                warn_of_all(py, &self.topic, &notices).map(|()| None)
+            }
+            Err(ScanError::Outgrown) => {
+                self.outgrown.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
+            Err(other) => Err(errors::scan(other)),
+        }
+    }
+
+    /// Whether the batches ended because the scan must be `widened`.
+    #[getter]
+    fn outgrown(&self) -> bool {
+        self.outgrown.load(Ordering::Relaxed)
+    }
+
+    /// Whether a valid value so far is null because it does not fit the inferred type of its column.
+    #[getter]
+    fn has_lost_values(&self) -> PyResult<bool> {
+        Ok(self.inner.get()?.reader.lock().has_lost_values())
+    }
+
+    /// The number of offsets that were read, and their total.
+    #[getter]
+    fn progress(&self) -> (u64, u64) {
+        (self.progress.done(), self.progress.total())
+    }
+}
+
+/// One batch of rows, for libraries with Arrow's PyCapsule interface.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeBatch {
+    batch: RecordBatch,
+}
+
+impl NativeBatch {
+    /// Wraps a batch for Python.
+    pub fn new(batch: RecordBatch) -> NativeBatch {
+        NativeBatch { batch }
+    }
+}
+
+#[pymethods]
+impl NativeBatch {
+    /// Return the batch as a pair of capsules: an Arrow schema and an array of structs.
+    #[pyo3(signature = (requested_schema=None))]
+    fn __arrow_c_array__<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+    ) -> PyResult<(Bound<'py, PyCapsule>, Bound<'py, PyCapsule>)> {
+        // The interface allows a producer to ignore the requested schema.
+        let _ = requested_schema;
+        let data = StructArray::from(self.batch.clone()).into_data();
+        let (array, schema) = to_ffi(&data).map_err(|cause| errors::scan(ScanError::Arrow(cause)))?;
+        Ok((PyCapsule::new_with_value(py, schema, SCHEMA)?, PyCapsule::new_with_value(py, array, ARRAY)?))
+    }
+
+    /// Return a stream of only this batch in a capsule.
+    #[pyo3(signature = (requested_schema=None))]
+    fn __arrow_c_stream__<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+    ) -> PyResult<Bound<'py, PyCapsule>> {
+        let _ = requested_schema;
+        let reader = RecordBatchIterator::new([Ok(self.batch.clone())], self.batch.schema());
+        PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(Box::new(reader)), STREAM)
+    }
+
+    fn __len__(&self) -> usize {
+        self.batch.num_rows()
+    }
+}

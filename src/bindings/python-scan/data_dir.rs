@@ -1,0 +1,308 @@
+//! The data dir of a stopped broker, of Strandline or Apache Kafka, or the remote segments of a cluster in an object store:
+//! their topics can be read without a broker.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_common::ids::Offset;
+use strandline_common::numbers::{bytes, grouped};
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, arg, errors};
+use strandline_python_source::temporary::TemporaryDir;
+use strandline_scan::source::SharedSource;
+use strandline_scan::store::StoreSource;
+use strandline_scan::{LogSource, Scan, ScanOptions, Source as _};
+use strandline_snapshot::{is_archive, unpack};
+use strandline_tiered::topics::{StoredTopics, is_store};
+
+use crate::origin::Origin;
+use crate::scan::ScanArguments;
+use crate::scannable;
+use crate::store_logs::StoreLocation;
+use crate::{scan, store_logs};
+
+/// The number of offsets up to which records are counted.
+const MAX_COUNTED: Offset = 1_000_000;
+
+/// The prefix of Kafka's internal topics.
+const INTERNAL: &str = "__";
+
+/// Open the data dir of a stopped broker, or an object store with remote segments, to read topics as tables without a
+/// broker.
+///
+/// The data dir may be from this package or from Apache Kafka, closed cleanly or killed. After a kill the log is read
+/// up to its last complete batch, and `DataDirTopic.notes` lists what is left out. The data dir is opened read-only: no
+/// byte of it changes, and no lock file is created.
+///
+/// From an object store, a scan reads only the segments between its start and its end, several parts at the same time.
+/// The store has what the brokers have copied so far.
+///
+/// Parameters
+/// ----------
+/// data_dir : path-like
+///     The broker's `log.dirs`, a snapshot (a folder, or a `.tar.zst` file), or the brokers' `object.store.url`:
+///     "s3://BUCKET/FOLDER", "gs://...", "az://..." or a folder.
+/// cluster_id : str, optional
+///     The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
+///     restored cluster to an origin that has written nothing since.
+/// **options
+///     The options of the object store, such as `aws_endpoint`. Those in the environment apply too.
+///
+/// Raises
+/// ------
+/// KafkaStorageError
+///     If a broker is running on the data dir; the error has its process id.
+/// OSError
+///     If the data dir cannot be read.
+/// ValueError
+///     If it is not a data dir, or the object store has no segments.
+///
+/// Examples
+/// --------
+/// >>> import tempfile
+/// >>> import strandline as sl
+/// >>> folder = tempfile.TemporaryDirectory()
+/// >>> with sl.Cluster(folder.name) as cluster:
+/// ...     with cluster.producer() as producer:
+/// ...         for carrier in ("UA", "AA"):
+/// ...             _ = producer.send("flights", key=carrier)
+/// >>> data = sl.open_log(folder.name)
+/// >>> data.topics()
+/// ['flights']
+/// >>> data.topic("flights").scan(columns=["offset", "key"], key_format="text").to_polars().rows()
+/// [(0, 'UA'), (1, 'AA')]
+#[pyfunction]
+#[pyo3(signature = (data_dir, cluster_id=None, **options))]
+pub fn open_log(
+    py: Python<'_>,
+    #[pyo3(from_py_with = arg::stored_data_dir)] data_dir: PathBuf,
+    cluster_id: Option<String>,
+    options: Option<BTreeMap<String, String>>,
+) -> PyResult<DataDir> {
+    let options = options.unwrap_or_default();
+    if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
+        // Another process may have another working directory.
+        let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
+        let place = StoreLocation { url, options, cluster_id };
+        let topics = place.list(py)?;
+        return Ok(DataDir { inner: Home::new("object store", Arc::new(Logs::Store(topics, place))) });
+    }
+    if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
+        let sentence =
+            format!("{name} is for object stores, whose address has ://: {} is a folder", data_dir.display());
+        return Err(PyValueError::new_err(sentence));
+    }
+    // An archive is unpacked for as long as its topics are used.
+    let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
+    if let Some(folder) = &unpacked {
+        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, folder.path()));
+        done.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
+    }
+    let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
+    let opened = runtime::outside(py, || ReadOnlyDir::open(RealFs::shared(), root));
+    Ok(DataDir { inner: Home::new("data dir", Arc::new(Logs::Dir(opened.map_err(errors::storage)?, unpacked))) })
+}
+
+/// Where logs are that no broker is asked for.
+enum Logs {
+    /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
+    Dir(ReadOnlyDir, Option<Arc<TemporaryDir>>),
+    Store(StoredTopics, StoreLocation),
+}
+
+/// The data dir of a stopped broker, or an object store with remote segments; created by `open_log`.
+#[pyclass(frozen, module = "strandline")]
+pub struct DataDir {
+    inner: Home<Arc<Logs>>,
+}
+
+/// Returns the number of partitions of each topic in the data dir.
+fn topics(dir: &ReadOnlyDir) -> PyResult<BTreeMap<String, usize>> {
+    let mut topics = BTreeMap::new();
+    for partition in dir.partitions().map_err(errors::storage)? {
+        *topics.entry(partition.topic.to_string()).or_default() += 1;
+    }
+    Ok(topics)
+}
+
+fn counted(count: usize, what: &str) -> String {
+    format!("{} {what}{}", grouped(count as i64), if count == 1 { "" } else { "s" })
+}
+
+#[pymethods]
+impl DataDir {
+    /// The folder, or the address of the object store.
+    #[getter]
+    fn path(&self) -> PyResult<&Path> {
+        Ok(match &**self.inner.get()? {
+            Logs::Dir(dir, _) => dir.root(),
+            Logs::Store(_, place) => Path::new(&place.url),
+        })
+    }
+
+    /// List the names of the topics, in order.
+    ///
+    /// Parameters
+    /// ----------
+    /// internal : bool, default False
+    ///     Whether to include Kafka's internal topics, which begin with `__`.
+    #[pyo3(signature = (internal=false))]
+    fn topics(&self, internal: bool) -> PyResult<Vec<String>> {
+        let names = match &**self.inner.get()? {
+            Logs::Dir(dir, _) => topics(dir)?.into_keys().collect(),
+            Logs::Store(topics, _) => topics.topics.keys().cloned().collect::<Vec<_>>(),
+        };
+        Ok(names.into_iter().filter(|name| internal || !name.starts_with(INTERNAL)).collect())
+    }
+
+    /// Open a topic: this opens its logs, and fixes their end offsets.
+    ///
+    /// Parameters
+    /// ----------
+    /// name : str
+    ///
+    /// Raises
+    /// ------
+    /// UnknownTopicOrPartitionError
+    ///     If the topic has no folder here.
+    fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
+        let name = name.as_str();
+        let (dir, unpacked) = match &**self.inner.get()? {
+            Logs::Dir(dir, unpacked) => (dir, unpacked.clone()),
+            Logs::Store(topics, place) => {
+                let source = store_logs::topic(py, topics, name)?;
+                return Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Store(source, place.clone())) });
+            }
+        };
+        let Some((source, notes)) = runtime::outside(py, || LogSource::in_dir(dir, name)).map_err(errors::storage)?
+        else {
+            let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
+            let sentence = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
+            return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
+        };
+        let source = match unpacked {
+            Some(folder) => source.keeping(folder),
+            None => source,
+        };
+        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, dir.root().to_owned())) })
+    }
+
+    fn __repr__(&self) -> PyResult<String> {
+        let dir = match &**self.inner.get()? {
+            Logs::Dir(dir, _) => dir,
+            Logs::Store(topics, place) => {
+                let count = counted(topics.topics.len(), "topic");
+                return Ok(format!("DataDir '{}': {count}, of cluster {}", place.url, topics.cluster_id));
+            }
+        };
+        let topics: Vec<_> = topics(dir)?.into_iter().filter(|(name, _)| !name.starts_with(INTERNAL)).collect();
+        let partitions = topics.iter().map(|(_, count)| count).sum();
+        let whose = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));
+        let state = if dir.is_clean().map_err(errors::storage)? { "closed cleanly" } else { "not closed cleanly" };
+        Ok(format!(
+            "DataDir '{}': {}, {}{whose}, {state}",
+            dir.root().display(),
+            counted(topics.len(), "topic"),
+            counted(partitions, "partition")
+        ))
+    }
+}
+
+/// The logs of a topic.
+enum TopicLogs {
+    /// With what is left out, and the data dir.
+    Dir(LogSource, Vec<String>, PathBuf),
+    Store(StoreSource, StoreLocation),
+}
+
+/// A topic in the data dir of a stopped broker, or in an object store; created by `DataDir.topic`.
+///
+/// It has the partitions that this broker stored, up to the end of their logs, regardless of the state of other
+/// brokers; in an object store, the records that were copied so far.
+#[pyclass(frozen, module = "strandline")]
+pub struct DataDirTopic {
+    inner: Home<TopicLogs>,
+}
+
+impl DataDirTopic {
+    fn source(&self) -> PyResult<SharedSource> {
+        Ok(match self.inner.get()? {
+            TopicLogs::Dir(source, ..) => Arc::new(source.clone()),
+            TopicLogs::Store(source, _) => Arc::new(source.clone()),
+        })
+    }
+
+    fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
+        Ok(match self.inner.get()? {
+            TopicLogs::Dir(source, _, dir) => (Origin::Logs(source, dir), source.topic()),
+            TopicLogs::Store(source, place) => (Origin::Store(source, place), source.topic()),
+        })
+    }
+}
+
+scannable!(DataDirTopic);
+
+#[pymethods]
+impl DataDirTopic {
+    /// Its name.
+    #[getter]
+    fn name(&self) -> PyResult<&str> {
+        Ok(self.origin()?.1)
+    }
+
+    /// The offsets of each partition: the first, and the one after the last.
+    #[getter]
+    fn ranges(&self) -> PyResult<BTreeMap<i32, (Offset, Offset)>> {
+        let ranges = self.source()?.bounds(false).map_err(errors::scan)?;
+        Ok(ranges.into_iter().map(|range| (range.partition, (range.start, range.end))).collect())
+    }
+
+    /// The number of records, without markers of transactions and aborted records. If the topic has more than a million
+    /// offsets, each counts as a record.
+    #[getter]
+    fn record_count(&self, py: Python<'_>) -> PyResult<i64> {
+        let offsets: Offset = self.ranges()?.values().map(|(start, end)| end - start).sum();
+        if offsets > MAX_COUNTED {
+            return Ok(offsets);
+        }
+        let source = self.source()?;
+        let count = runtime::outside(py, || Scan::new(source, ScanOptions::default()).and_then(|scan| scan.count()));
+        Ok(i64::try_from(count.map_err(errors::scan)?).unwrap_or(i64::MAX))
+    }
+
+    /// The size of the records on disk or in the object store in bytes.
+    #[getter]
+    fn size(&self) -> PyResult<u64> {
+        Ok(match self.inner.get()? {
+            TopicLogs::Dir(source, ..) => source.partitions().values().map(|local| local.reader.size()).sum(),
+            TopicLogs::Store(source, _) => source.partitions().values().map(|state| state.bytes()).sum(),
+        })
+    }
+
+    /// What was found damaged and is left out, in sentences; empty if there is no damage.
+    #[getter]
+    fn notes(&self) -> PyResult<Vec<String>> {
+        Ok(match self.inner.get()? {
+            TopicLogs::Dir(_, notes, _) => notes.clone(),
+            TopicLogs::Store(..) => Vec::new(),
+        })
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let partitions = counted(self.ranges()?.len(), "partition");
+        let records = grouped(self.record_count(py)?);
+        let size = bytes(i64::try_from(self.size()?).unwrap_or(i64::MAX));
+        let damage = if self.notes()?.is_empty() { "" } else { ", damaged: see its notes" };
+        let place = match self.inner.get()? {
+            TopicLogs::Dir(..) => "a data dir",
+            TopicLogs::Store(..) => "an object store",
+        };
+        Ok(format!("Topic '{}' in {place}: {partitions}, {records} records, {size}{damage}", self.name()?))
+    }
+}

@@ -1,0 +1,104 @@
+//! Where the records of a scan come from: a cluster, a data dir or an object store.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_source as source;
+use strandline_python_source::Source;
+use strandline_scan::store::StoreSource;
+use strandline_scan::{Binary, Form, LogSource, ValueSchemas};
+
+use crate::store_logs::StoreLocation;
+
+/// Where the records of a topic are.
+pub enum Origin<'a> {
+    /// On the brokers of a cluster.
+    Cluster(&'a Arc<Source>),
+    /// In the logs of this data dir, which no broker has open.
+    Logs(&'a LogSource, &'a Path),
+    /// In this object store.
+    Store(&'a StoreSource, &'a StoreLocation),
+}
+
+impl Origin<'_> {
+    /// Returns the schemas of the topic's values or keys.
+    pub(crate) fn schemas(&self, py: Python<'_>, form: Form) -> PyResult<Arc<ValueSchemas>> {
+        match self {
+            Origin::Cluster(source) => match source.registry() {
+                Some(registry) => Ok(ValueSchemas::new(registry.clone(), runtime::handle()?.clone(), form)),
+                None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+                None => Err(source::no_registry()),
+            },
+            Origin::Logs(_, dir) => schemas(py, dir, form),
+            Origin::Store(..) => store_schemas(form),
+        }
+    }
+
+    /// Returns how another process finds the topic.
+    pub fn place(&self) -> Location {
+        match self {
+            Origin::Cluster(source) => {
+                Location::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
+            }
+            Origin::Logs(_, dir) => Location::DataDir((*dir).to_owned()),
+            Origin::Store(_, place) => Location::Store((*place).clone()),
+        }
+    }
+}
+
+/// Returns the schemas for a topic in an object store, which has none: the topic with the schemas is compacted.
+pub(crate) fn store_schemas(form: Form) -> PyResult<Arc<ValueSchemas>> {
+    if form == Form::Debezium {
+        return Ok(ValueSchemas::of_plain_changes());
+    }
+    let must = "scan the topic of a running cluster, which has a schema registry";
+    Err(PyValueError::new_err(format!("an object store has no schemas: {must}")))
+}
+
+pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
+    match binary {
+        "auto" | "view" => Ok(Binary::View),
+        "large" => Ok(Binary::Large),
+        "small" => Ok(Binary::Small),
+        other => {
+            let sentence = format!("binary is {other:?}: it must be 'auto', 'view', 'large' or 'small'");
+            Err(PyValueError::new_err(sentence))
+        }
+    }
+}
+
+/// Returns the schemas in a data dir, for the values or keys of its topics.
+pub(crate) fn schemas(py: Python<'_>, dir: &Path, form: Form) -> PyResult<Arc<ValueSchemas>> {
+    let opened = runtime::outside(py, || LogSource::in_dir(&ReadOnlyDir::open(RealFs::shared(), dir)?, SCHEMAS_TOPIC));
+    match opened.map_err(errors::storage)? {
+        Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
+        None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+        None => {
+            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.display());
+            Err(PyValueError::new_err(sentence))
+        }
+    }
+}
+
+/// How another process finds the topic.
+#[derive(Clone)]
+pub enum Location {
+    /// At these servers, with these config keys for its clients.
+    Cluster {
+        /// `host:port,...`
+        bootstrap: Arc<str>,
+        /// The other arguments of `connect`.
+        config: Arc<[(String, String)]>,
+    },
+    /// In this data dir.
+    DataDir(PathBuf),
+    /// In this object store.
+    Store(StoreLocation),
+}

@@ -1,0 +1,213 @@
+//! Pickles scans, and restores them in another process.
+//!
+//! A scan is stored as a dict of plain values: the address of its cluster or the path of its data dir, the options of
+//! its clients, and its [`ScanParts`]. Restoring it opens no connection; reading the first row does.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arrow_ipc::reader::StreamReader;
+use arrow_ipc::writer::StreamWriter;
+use arrow_schema::{ArrowError, Field, Schema};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList};
+use strandline_common::ids::{Offset, Uuid};
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_source::Source;
+use strandline_scan::schema::{Inferred, OnError};
+use strandline_scan::source::SharedSource;
+use strandline_scan::{
+    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape, Times,
+    ValueSchemas,
+};
+
+use crate::origin::Location;
+use crate::store_logs::StoreLocation;
+use crate::{origin, store_logs};
+
+/// The format version in the dict: other versions may store other values.
+const FORMAT: u32 = 1;
+
+/// Converts a scan to a dict.
+pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
+    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times } = scan.parts();
+    let dict = PyDict::new(py);
+    dict.set_item("format", FORMAT)?;
+    match place {
+        Location::Cluster { bootstrap, config } => {
+            dict.set_item("bootstrap_servers", &**bootstrap)?;
+            dict.set_item("config", PyList::new(py, config.iter())?)?;
+        }
+        Location::DataDir(path) => dict.set_item("data_dir", path.as_os_str())?,
+        Location::Store(StoreLocation { url, options, cluster_id }) => {
+            dict.set_item("object_store", url)?;
+            dict.set_item("options", options.clone())?;
+            dict.set_item("cluster_id", cluster_id)?;
+        }
+    }
+    dict.set_item("topic", topic)?;
+    dict.set_item("topic_id", topic_id.to_string())?;
+    let ranges = ranges.iter().map(|range| (range.partition, range.start, range.end));
+    dict.set_item("ranges", PyList::new(py, ranges.collect::<Vec<_>>())?)?;
+    let columns = PyList::empty(py);
+    for (name, column) in &shape.columns {
+        match column {
+            Column::Field(index) => columns.append((name, index))?,
+            column => columns.append((name, column.name()))?,
+        }
+    }
+    dict.set_item("columns", columns)?;
+    dict.set_item("key", shape.key.name())?;
+    dict.set_item("value", shape.value.name())?;
+    let json = shape.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
+    dict.set_item("json", json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+    dict.set_item("inferred", shape.inferred.name())?;
+    dict.set_item("schemas", shape.schemas.as_ref().map(|schemas| schemas.form() == Form::Debezium))?;
+    let key = shape.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
+    dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+    dict.set_item("binary", if auto { "auto" } else { shape.binary.name() })?;
+    dict.set_item("errors", shape.on_error.name())?;
+    dict.set_item("batch_rows", batch_rows)?;
+    dict.set_item("limit", limit)?;
+    dict.set_item("read_committed", read_committed)?;
+    dict.set_item("times", (times.start, times.end))?;
+    Ok(dict)
+}
+
+/// Returns the scan of a dict, the place of its topic, and whether the user left the layout to `auto`.
+pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, Location, bool)> {
+    let format: u32 = item(dict, "format")?;
+    if format != FORMAT {
+        return Err(PyValueError::new_err(format!(
+            "this scan was pickled by another version of strandline (format {format}, this one reads {FORMAT}): use \
+             the same version in both processes"
+        )));
+    }
+    let binary: String = item(dict, "binary")?;
+    let errors: String = item(dict, "errors")?;
+    let json: Option<Vec<u8>> = item(dict, "json")?;
+    let shape = Shape {
+        columns: columns(dict)?,
+        key: decoding(dict, "key")?,
+        value: decoding(dict, "value")?,
+        json: json.map(|bytes| schema(&bytes)).transpose().map_err(arrow)?.map(Arc::new),
+        schemas: None,
+        key_schemas: None,
+        inferred: Inferred::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
+        binary: origin::layout(&binary)?,
+        on_error: OnError::parse(&errors).map_err(errors::scan)?,
+    };
+    let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
+    let topic_id: String = item(dict, "topic_id")?;
+    let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
+    // Earlier versions stored no times.
+    let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
+    let mut parts = ScanParts {
+        times: Times { start, end },
+        topic: item(dict, "topic")?,
+        topic_id,
+        ranges: ranges.into_iter().map(|(partition, start, end)| PartitionRange { partition, start, end }).collect(),
+        shape,
+        batch_rows: item(dict, "batch_rows")?,
+        limit: item(dict, "limit")?,
+        read_committed: item(dict, "read_committed")?,
+    };
+    let form = item::<Option<bool>>(dict, "schemas")?.map(|changes| if changes { Form::Debezium } else { Form::Value });
+    let key: Option<Vec<u8>> = item(dict, "key_type")?;
+    let (place, source, schemas) = open(py, dict, &parts)?;
+    parts.shape.schemas = form.map(&schemas).transpose()?;
+    if let Some(bytes) = key {
+        let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
+        parts.shape.key_schemas = Some((schemas(Form::Key)?, kind));
+    }
+    let scan = Scan::of_parts(source, parts).map_err(errors::scan)?;
+    Ok((scan, place, binary == "auto"))
+}
+
+/// The place of a topic, its records, and a function that returns the schemas of its values or keys.
+type Opened<'a> = (Location, SharedSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
+
+/// Opens the topic in this process: at the cluster's address, or in the data dir.
+fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> PyResult<Opened<'py>> {
+    if let Some(path) = dict.get_item("data_dir")? {
+        let path: PathBuf = path.extract()?;
+        let opened = runtime::outside(py, || {
+            let dir = ReadOnlyDir::open(RealFs::shared(), &path)?;
+            LogSource::in_dir(&dir, &parts.topic)
+        });
+        let Some((source, _)) = opened.map_err(errors::storage)? else {
+            let sentence = format!("topic {} is no longer in {}", parts.topic, path.display());
+            return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
+        };
+        let schemas = {
+            let path = path.clone();
+            move |form| origin::schemas(py, &path, form)
+        };
+        return Ok((Location::DataDir(path), Arc::new(source), Box::new(schemas)));
+    }
+    if let Some(url) = dict.get_item("object_store")? {
+        let (options, cluster_id) = (item(dict, "options")?, item(dict, "cluster_id")?);
+        let place = StoreLocation { url: url.extract()?, options, cluster_id };
+        let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
+        return Ok((Location::Store(place), Arc::new(source), Box::new(origin::store_schemas)));
+    }
+    let bootstrap: String = item(dict, "bootstrap_servers")?;
+    let config: Vec<(String, String)> = item(dict, "config")?;
+    let source = Source::new(py, bootstrap.clone(), config.clone(), None, None)?;
+    let admin = source.admin()?;
+    let fetched = FetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
+    let fetched = store_logs::joined(&source, fetched)?;
+    let schemas = move |form| origin::Origin::Cluster(&source).schemas(py, form);
+    let place = Location::Cluster { bootstrap: bootstrap.into(), config: config.into() };
+    Ok((place, fetched, Box::new(schemas)))
+}
+
+fn arrow(error: ArrowError) -> PyErr {
+    errors::scan(ScanError::Arrow(error))
+}
+
+fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<T> {
+    let missing = || PyValueError::new_err(format!("this is not a pickled scan: it lacks {name}"));
+    let value = dict.get_item(name)?.ok_or_else(missing)?;
+    value.extract().map_err(Into::into)
+}
+
+fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Decoding> {
+    Decoding::parse(name, &item::<String>(dict, name)?).map_err(errors::scan)
+}
+
+fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, Column)>> {
+    let read = |(name, shown): (String, Shown)| match shown {
+        Shown::Field(index) => Ok((name, Column::Field(index))),
+        Shown::Name(shown) => {
+            let found =
+                Column::ALL.into_iter().chain([Column::Tombstone, Column::Error]).find(|column| column.name() == shown);
+            let column = found.ok_or_else(|| PyValueError::new_err(format!("there is no column {shown:?}")))?;
+            Ok((name, column))
+        }
+    };
+    item::<Vec<(String, Shown)>>(dict, "columns")?.into_iter().map(read).collect()
+}
+
+/// The content of a column: a field of the value by its index, or another column by its name.
+#[derive(FromPyObject)]
+enum Shown {
+    Field(usize),
+    Name(String),
+}
+
+/// Serializes a schema in Arrow's stream format.
+pub(crate) fn schema_bytes(schema: &Schema) -> Result<Vec<u8>, ArrowError> {
+    let mut writer = StreamWriter::try_new(Vec::new(), schema)?;
+    writer.finish()?;
+    writer.into_inner()
+}
+
+pub(crate) fn schema(bytes: &[u8]) -> Result<Schema, ArrowError> {
+    Ok(StreamReader::try_new(bytes, None)?.schema().as_ref().clone())
+}

@@ -1,0 +1,248 @@
+//! The `start` and `end` of a scan: offsets, times and the committed offsets of a group.
+//!
+//! An integer of any library is an offset. A value that may mean an offset or a time is an error that shows both.
+
+use std::collections::BTreeMap;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyByteArray, PyBytes, PyString};
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::kinds;
+use strandline_python_runtime::{convert, errors};
+use strandline_python_source as source;
+use strandline_scan::scan::Position;
+use strandline_scan::source::SharedSource;
+use strandline_scan::{Scan, ScanError, ScanOptions};
+
+use crate::origin::Origin;
+
+/// Text of digits is a time from this number of milliseconds on, which is in 1973.
+const LEAST_MILLIS: i64 = 100_000_000_000;
+
+/// Returns the id of the group, if a position is `committed(group_id)`.
+pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
+    match given.is_instance(names::scan::Committed.get(given.py())?)? {
+        true => given.getattr("group_id")?.extract().map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Parses the position `what` for these partitions of a topic: an offset, offsets by partition, a time, a duration back
+/// from now, "earliest", "latest", or the committed offsets of a group.
+pub fn parse(
+    origin: &Origin<'_>,
+    (topic, partitions): (&str, Option<&[i32]>),
+    given: &Bound<'_, PyAny>,
+    what: &str,
+) -> PyResult<Position> {
+    let (py, given) = (given.py(), &convert::plain(given)?);
+    if convert::is_integer(given)? {
+        return offset(given, what).map(Position::Offset);
+    }
+    let now = match origin {
+        Origin::Cluster(source) => source.now(),
+        Origin::Logs(..) | Origin::Store(..) => SystemClock::shared().now(),
+    };
+    if let Ok(text) = given.cast::<PyString>() {
+        if let Some(position) = of_text(text.to_str()?, now, what)? {
+            return Ok(position);
+        }
+    } else if let Some(offsets) = by_partition(given, topic, what)? {
+        return Ok(Position::Offsets(offsets));
+    }
+    if given.is_instance(&py.import("datetime")?.getattr("timedelta")?)? {
+        let seconds = kinds::seconds(what, given)?;
+        if seconds < 0.0 {
+            return Err(PyValueError::new_err(format!(
+                "{what} is a timedelta of {seconds} s, which may be in the past or in the future: a positive one counts \
+                 back from now, and a datetime can be in the future"
+            )));
+        }
+        return Ok(Position::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
+    }
+    if let Some(group) = group(given)? {
+        let Origin::Cluster(source) = origin else {
+            return Err(PyValueError::new_err(format!(
+                "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
+            )));
+        };
+        let admin = source.admin()?;
+        let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
+        let is_read = |partition| partitions.is_none_or(|partitions| partitions.contains(&partition));
+        let own = committed.into_iter().filter(|(name, _)| name.topic == topic && is_read(name.partition));
+        return Ok(Position::Offsets(own.map(|(name, committed)| (name.partition, committed.offset)).collect()));
+    }
+    match convert::timestamp(given) {
+        Ok(timestamp) => Ok(Position::Time(timestamp)),
+        Err(_) => Err(PyValueError::new_err(format!(
+            "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
+             duration back from now ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
+            given.repr()?
+        ))),
+    }
+}
+
+/// Parses a word or a duration; `None` for text that may be a time.
+fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
+    match (text, text.parse::<i64>()) {
+        ("earliest", _) => Ok(Some(Position::Earliest)),
+        ("latest", _) => Ok(Some(Position::Latest)),
+        (_, Ok(number)) if number < LEAST_MILLIS => Err(PyValueError::new_err(format!(
+            "{what} is the text '{text}', which may be an offset or a time: write {what}={number} for the offset, or a \
+             time such as '2013-01-31'"
+        ))),
+        _ => Ok(Position::ago(text, now)),
+    }
+}
+
+fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
+    let wrong = |instead: &str| PyValueError::new_err(format!("{what} is {given}: {instead}"));
+    if !convert::is_integer(given)? {
+        return Err(wrong("an offset must be an integer"));
+    }
+    match given.extract::<Offset>() {
+        Ok(offset) if offset < 0 => Err(wrong(&format!(
+            "an offset is at least 0, and does not count from the end; tail({}) has the last records",
+            offset.unsigned_abs()
+        ))),
+        Ok(offset) => Ok(offset),
+        Err(_) => Err(wrong("an offset has at most 63 bits")),
+    }
+}
+
+/// Returns the offsets of a mapping, such as a dict or a series of pandas, or of a sequence; `None` for another object.
+fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<Option<BTreeMap<i32, Offset>>> {
+    let mut offsets = BTreeMap::new();
+    let of = |partition: i32| format!("{what} of partition {partition}");
+    if given.hasattr("items")? {
+        for pair in given.call_method0("items")?.try_iter()? {
+            let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
+            // The keys of a JSON object are text.
+            let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
+            let named = || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, it)| it);
+            let Some(partition) = number.or_else(named) else {
+                let sentence = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
+                return Err(PyValueError::new_err(sentence));
+            };
+            offsets.insert(partition, offset(&value, &of(partition))?);
+        }
+        return Ok(Some(offsets));
+    }
+    if !given.hasattr("__getitem__")? || given.is_instance_of::<PyBytes>() || given.is_instance_of::<PyByteArray>() {
+        return Ok(None);
+    }
+    let Ok(values) = given.try_iter() else { return Ok(None) };
+    for (partition, value) in (0..).zip(values) {
+        offsets.insert(partition, offset(&value?, &of(partition))?);
+    }
+    Ok(Some(offsets))
+}
+
+/// Refuses an offset that is far after the end of each partition, and that looks like a time since 1970.
+pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyResult<()> {
+    match position {
+        Position::Offset(offset) => check_not_time(scan, *offset, what),
+        Position::Offsets(offsets) => offsets.values().try_for_each(|offset| check_not_time(scan, *offset, what)),
+        Position::Earliest | Position::Latest | Position::Time(_) => Ok(()),
+    }
+}
+
+fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
+    let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
+    // The largest integers of 32 bits mean "no end".
+    let is_time =
+        |length: i64| convert::SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
+    match units.into_iter().find(|(_, length)| is_time(*length)) {
+        Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset / 2) => {
+            Err(PyValueError::new_err(format!(
+                "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
+             time, pass a datetime or numpy.datetime64({offset}, '{unit}')",
+                scan.topic()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
+pub(crate) fn check_inside(scan: &Scan, start: &Position, end: &Position) -> Result<(), ScanError> {
+    scan.ranges().iter().try_for_each(|range| {
+        let partition = TopicPartition::new(scan.topic(), range.partition);
+        let from = match start {
+            Position::Offset(offset) => *offset,
+            Position::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
+            Position::Earliest | Position::Latest | Position::Time(_) => range.start,
+        };
+        if from < range.start {
+            Err(ScanError::Gone { partition, from, log_start: range.start })
+        } else if from > range.end && *end == Position::Latest {
+            Err(ScanError::Cut { partition, end: from, log_end: range.end })
+        } else {
+            Ok(())
+        }
+    })
+}
+
+/// A scan with fixed offsets, and what differs from the offsets that it was to start at.
+pub(crate) struct Resumed {
+    pub(crate) scan: Scan,
+    /// A warning for each of them that its partition has not reached.
+    pub(crate) ahead: Vec<String>,
+    /// The least positions after the scan: it may end before its start, at an open transaction.
+    pub(crate) least: BTreeMap<i32, Offset>,
+}
+
+/// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be
+/// the next start.
+pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: bool) -> Result<Resumed, ScanError> {
+    let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
+    let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
+    let Position::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
+    let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
+    if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
+        return Ok(unchanged(scan));
+    }
+    if !matches!(options.end, Position::Time(_) | Position::Latest) {
+        let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
+        let options = ScanOptions { end: Position::Offsets(ends.collect()), ..options.clone() };
+        scan = Scan::new(source.clone(), options)?;
+    }
+    let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
+    let bounds = source.bounds(false)?;
+    let ahead = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
+    let ahead = ahead.map(|bound| {
+        format!(
+            "start is offset {} of {}-{}, which ends at {}: none of its present records is read. If the topic was \
+             created again, the offsets are those of the old one: start at 'earliest'",
+            start(bound.partition),
+            scan.topic(),
+            bound.partition,
+            bound.end
+        )
+    });
+    let ahead = ahead.collect();
+    let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
+    let least = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
+    Ok(Resumed { scan, ahead, least })
+}
+
+/// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.
+pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, start: &Position) -> PyResult<()> {
+    let Position::Offsets(offsets) = start else { return Ok(()) };
+    let reader = group.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
+    let deleted = scan.ranges().iter().filter_map(|range| {
+        let wanted = offsets.get(&range.partition).filter(|wanted| **wanted < range.start)?;
+        Some(format!(
+            "retention or DeleteRecords deleted records {wanted} to {} of {}-{} before {reader} read them: the scan \
+             starts after them; a larger retention.ms keeps records longer",
+            range.start,
+            scan.topic(),
+            range.partition
+        ))
+    });
+    source::warn(py, &deleted.collect::<Vec<_>>())
+}

@@ -1,0 +1,568 @@
+//! A topic as a table: the arguments of `Topic.scan`, and the streams for Arrow's PyCapsule interface.
+//!
+//! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan.py`) and handles pyarrow, pandas,
+//! polars and DuckDB. This module is its native part.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use arrow_array::RecordBatchReader;
+use arrow_array::ffi_stream::FFI_ArrowArrayStream;
+use arrow_schema::Schema;
+use arrow_schema::ffi::FFI_ArrowSchema;
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyCapsule, PyDict, PyString};
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_network::offsets::{CommittedOffset, LATEST};
+use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_source as source;
+use strandline_python_source::Source;
+use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, Position};
+use strandline_scan::schema::{Inferred, OnError};
+use strandline_scan::source::SharedSource;
+use strandline_scan::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
+
+use crate::batches::{NativeBatches, Warning};
+use crate::capsules::{self, SCHEMA, STREAM};
+use crate::origin::{Location, Origin, layout};
+use crate::position::Resumed;
+use crate::{pickling, position, store_logs};
+
+/// The arguments of `Topic.scan`, unchecked.
+#[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
+pub struct ScanArguments<'a, 'py> {
+    pub start: Option<&'a Bound<'py, PyAny>>,
+    pub end: Option<&'a Bound<'py, PyAny>>,
+    pub partitions: Option<Vec<i32>>,
+    pub columns: Option<&'a Bound<'py, PyAny>>,
+    pub key: &'a str,
+    pub value: &'a str,
+    pub schema: Option<&'a Bound<'py, PyAny>>,
+    pub binary: &'a str,
+    pub errors: &'a str,
+    pub batch_rows: Option<usize>,
+    pub limit: Option<u64>,
+    pub isolation: &'a str,
+    pub headers: bool,
+    pub read_to_end: bool,
+    pub tombstones: Option<String>,
+    pub strict: bool,
+    /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
+    /// from the whole topic.
+    pub follows: bool,
+}
+
+/// A scan with fixed offsets.
+pub(crate) struct Fixed {
+    pub(crate) scan: Scan,
+    /// Whether the user left the layout of bytes to `auto`.
+    pub(crate) auto: bool,
+    /// Whether the values are JSON, and no record has shown their fields yet.
+    pub(crate) lacks_fields: bool,
+    /// The columns that were asked for: the name and the content of each.
+    pub(crate) columns: Option<Vec<(String, String)>>,
+    /// See [`Resumed::least`].
+    pub(crate) least: BTreeMap<i32, Offset>,
+}
+
+/// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
+pub fn make<'py>(
+    py: Python<'py>,
+    origin: &Origin<'_>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let group = match (origin, given.start.map(position::group).transpose()?.flatten()) {
+        (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
+        _ => None,
+    };
+    let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
+    let native =
+        NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new), least };
+    names::scan::Scan.call(py, (native,))
+}
+
+/// Fixes the offsets of a scan of `topic`.
+pub(crate) fn fix<'py>(
+    py: Python<'py>,
+    origin: &Origin<'_>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+) -> PyResult<Fixed> {
+    let auto = given.binary == "auto";
+    let mut shape = Shape {
+        key: match given.key {
+            "schema" => Decoding::Binary,
+            key => decoding("key_format", key, "schema")?,
+        },
+        value: match given.value {
+            "json" | "schema" | "debezium" => Decoding::Binary,
+            value => decoding("value_format", value, "json, schema, debezium")?,
+        },
+        binary: layout(given.binary)?,
+        on_error: OnError::parse(given.errors).map_err(errors::scan)?,
+        ..Shape::default()
+    };
+    shape.columns.extend(given.tombstones.map(|name| (name, Column::Tombstone)));
+    let open_start = if given.follows { Position::Latest } else { Position::Earliest };
+    let read = (topic, given.partitions.as_deref());
+    let start = given.start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
+    let end = given.end.map_or(Ok(Position::Latest), |end| position::parse(origin, read, end, "end"))?;
+    let options = ScanOptions {
+        start: start.clone(),
+        end: end.clone(),
+        partitions: given.partitions,
+        shape: shape.clone(),
+        batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
+        limit: given.limit,
+        read_committed: match given.isolation {
+            "read_uncommitted" => false,
+            "read_committed" => true,
+            other => {
+                let sentence =
+                    format!("isolation_level is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
+                return Err(PyValueError::new_err(sentence));
+            }
+        },
+    };
+    let columns = given.columns.map(columns).transpose()?;
+    let schema = match (given.value, given.schema) {
+        ("json", Some(schema)) => Some(parse_schema(schema)?),
+        (_, None) => None,
+        (value, Some(_)) => {
+            let sentence = format!("schema works only with value=\"json\": value is {value:?}");
+            return Err(PyValueError::new_err(sentence));
+        }
+    };
+    let schemas = match given.value {
+        "schema" => Some(origin.schemas(py, Form::Value)?),
+        "debezium" => Some(origin.schemas(py, Form::Debezium)?),
+        _ => None,
+    };
+    let of_keys = (given.key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
+    let infer = given.value == "json" && schema.is_none();
+    let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
+    let source = open(py, origin, topic)?;
+    let mut fixing = runtime::apart(move || {
+        let partitions = options.partitions.clone();
+        let Resumed { scan, ahead, least } = position::resumed(&source, options, read_to_end)?;
+        let as_given = columns;
+        let columns = as_given.clone().map(with_field_value);
+        let sample = || match follows {
+            true => Scan::new(source.clone(), ScanOptions { partitions: partitions.clone(), ..ScanOptions::default() }),
+            false => Ok(scan.clone()),
+        };
+        let key_schemas = match of_keys {
+            Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
+            None => None,
+        };
+        let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
+            Some(schemas) => scan.infer_schemas(schemas, rows),
+            None => scan.infer_json(rows.unwrap_or(usize::MAX)),
+        };
+        let (mut json, inferred) = match infer || schemas.is_some() {
+            true => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
+            false => (schema, Inferred::No),
+        };
+        // A field that is named may be too rare for the sample, or for the scan.
+        let lacks_named = |json: &Option<Schema>| inferred != Inferred::No && lacks(json.as_ref(), columns.as_deref());
+        if lacks_named(&json) && !follows {
+            json = Some(fields_of(&scan, None)?);
+        }
+        if lacks_named(&json) {
+            let whole = ScanOptions { read_committed: scan.parts().read_committed, ..ScanOptions::default() };
+            json = Some(fields_of(&Scan::new(source.clone(), whole)?, None)?);
+        }
+        let lacks_fields = inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
+        // The columns of a stream with schemas are fixed when it starts.
+        if follows && lacks_fields && schemas.is_some() {
+            let sentence = "the topic is empty, and its subject has no schema: register one first";
+            return Err(ScanError::Invalid(sentence.to_owned()));
+        }
+        let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
+        let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
+        let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
+        let mut shape = shape.choose(columns.as_deref())?;
+        shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
+        Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead, least))
+    })?;
+    let (scan, lacks_fields, columns, ahead, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
+    position::check_offset(&scan, &end, "end")?;
+    if end == Position::Latest {
+        position::check_offset(&scan, &start, "start")?;
+    }
+    if given.strict {
+        position::check_inside(&scan, &start, &end).map_err(errors::scan)?;
+    }
+    let group = given.start.map(position::group).transpose()?.flatten();
+    position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
+    source::warn(py, &ahead)?;
+    if scan.may_lack_rows() {
+        let sentence = format!(
+            "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` may \
+             be anywhere, and the topic is too large to search by default; read_to_end=True reads it to its end"
+        );
+        source::warn(py, &[sentence])?;
+    }
+    Ok(Fixed { scan, auto, lacks_fields, columns, least })
+}
+
+/// Parses the format of plain bytes. The error names the `others` too.
+fn decoding(what: &str, name: &str, others: &str) -> PyResult<Decoding> {
+    Decoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
+}
+
+/// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
+fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)> {
+    let is_field = |shown: &str| shown != "value.value" && Column::ALL.iter().all(|column| column.name() != shown);
+    if columns.iter().any(|(_, shown)| is_field(shown)) {
+        columns.iter_mut().filter(|(_, shown)| shown == "value").for_each(|(_, shown)| shown.push_str(".value"));
+    }
+    columns
+}
+
+/// Returns whether a column is named that is neither a column of records nor one of these fields.
+fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
+    let is_field = |name: &str| fields.is_some_and(|fields| fields.column_with_name(name).is_some());
+    columns.unwrap_or_default().iter().any(|(_, name)| {
+        let is_known = Column::ALL.iter().any(|column| column.name() == name) || is_field(name);
+        !is_known && !name.strip_prefix("value.").is_some_and(is_field)
+    })
+}
+
+/// Imports a schema from any object with Arrow's PyCapsule interface, including polars' schemas.
+fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
+    if !given.hasattr("__arrow_c_schema__")? {
+        let kind = given.get_type().name()?;
+        return Err(PyTypeError::new_err(format!(
+            "schema is {kind}: it must be a pyarrow.Schema, or anything else with __arrow_c_schema__"
+        )));
+    }
+    imported(given.call_method0("__arrow_c_schema__")?.cast::<PyCapsule>()?)
+}
+
+/// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
+/// requests, and requests to the object store for remote records.
+fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
+    let source = match origin {
+        Origin::Cluster(source) => source,
+        Origin::Logs(source, _) => return Ok(Arc::new((*source).clone())),
+        Origin::Store(source, _) => return Ok(Arc::new((*source).clone())),
+    };
+    if let Some(opening) = source.log_source(topic) {
+        match runtime::wait(py, opening)? {
+            Ok(source) => return Ok(Arc::new(source)),
+            // Some records are only in the object store.
+            Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
+            // A leader may still wait for the object store. Requests are repeated until it has read it.
+            Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
+            Err(code) => return Err(errors::coded(code, format!("topic {topic}: {}", code.message()))),
+        }
+    }
+    let admin = source.admin()?;
+    store_logs::checked(py, source, FetchSource::new(admin.network().clone(), topic, admin.timeout()))
+}
+
+/// Returns the columns: from a list of column names, or from a dict of new names and column names.
+fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+    if given.is_instance_of::<PyString>() {
+        return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
+    }
+    match given.cast::<PyDict>() {
+        Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
+        Err(_) => {
+            let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
+            // A field keeps its prefix only if another column has its name.
+            let named = |name: &String| {
+                let short = name.strip_prefix("value.").filter(|short| names.iter().all(|other| other != short));
+                (short.unwrap_or(name).to_owned(), name.clone())
+            };
+            Ok(names.iter().map(named).collect())
+        }
+    }
+}
+
+/// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeScan {
+    scan: Home<Scan>,
+    /// Whether the user left the layout of bytes to `auto`.
+    auto: bool,
+    /// How another process finds the topic.
+    place: Location,
+    group: Option<Arc<StartGroup>>,
+    /// See [`Resumed::least`].
+    least: BTreeMap<i32, Offset>,
+}
+
+/// The cluster and the group at whose committed offsets a scan starts.
+type StartGroup = Home<(Arc<Source>, String)>;
+
+impl NativeScan {
+    fn with(&self, scan: Scan) -> NativeScan {
+        NativeScan {
+            scan: Home::new("scan", scan),
+            auto: self.auto,
+            place: self.place.clone(),
+            group: None,
+            least: self.least.clone(),
+        }
+    }
+
+    /// Returns the same rows with other columns.
+    fn reshaped(&self, shape: Shape) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.with_shape(shape).map_err(errors::scan)?;
+        Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
+    }
+
+    /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
+    fn laid_out(&self, views: bool) -> PyResult<Scan> {
+        let scan = self.scan.get()?;
+        if views || !self.auto {
+            return Ok(scan.clone());
+        }
+        scan.with_shape(Shape { binary: Binary::Large, ..scan.shape().clone() }).map_err(errors::scan)
+    }
+}
+
+#[pymethods]
+impl NativeScan {
+    /// The topic's name.
+    #[getter]
+    fn topic(&self) -> PyResult<&str> {
+        Ok(self.scan.get()?.topic())
+    }
+
+    /// The offsets to read: partition, first offset, and the offset after the last.
+    #[getter]
+    fn ranges(&self) -> PyResult<Vec<(i32, Offset, Offset)>> {
+        Ok(self.scan.get()?.ranges().iter().map(|range| (range.partition, range.start, range.end)).collect())
+    }
+
+    /// The offset after its rows in each partition.
+    #[getter]
+    fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
+        let after = |(partition, _, end): (i32, Offset, Offset)| {
+            (partition, self.least.get(&partition).map_or(end, |least| end.max(*least)))
+        };
+        Ok(self.ranges()?.into_iter().map(after).collect())
+    }
+
+    /// The columns: the name and the content of each.
+    #[getter]
+    fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
+        let shape = self.scan.get()?.shape();
+        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+    }
+
+    /// Return an Arrow schema in a capsule; with `views`, binary columns have view types unless the scan has another
+    /// layout.
+    fn schema<'py>(&self, py: Python<'py>, views: bool) -> PyResult<Bound<'py, PyCapsule>> {
+        let schema = FFI_ArrowSchema::try_from(self.laid_out(views)?.schema().as_ref());
+        let schema = schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?;
+        PyCapsule::new_with_value(py, schema, SCHEMA)
+    }
+
+    /// Return an Arrow stream in a capsule: the whole scan, in the types of `requested_schema` if it is given.
+    #[pyo3(signature = (requested_schema, views))]
+    fn stream<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+        views: bool,
+    ) -> PyResult<Bound<'py, PyCapsule>> {
+        let scan = self.laid_out(views)?;
+        let reader = match requested_schema {
+            None => scan.reader(),
+            Some(capsule) => scan.reader_in(&imported(capsule)?).map_err(errors::scan)?,
+        };
+        let reader: Box<dyn RecordBatchReader + Send> = Box::new(Warning::new(&scan, reader));
+        PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(reader), STREAM)
+    }
+
+    /// Return the number of records, without decoding them.
+    fn count(&self, py: Python<'_>) -> PyResult<u64> {
+        let scan = self.scan.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || scan.count())?)?.map_err(errors::scan)
+    }
+
+    /// Return about how many bytes of the log it has.
+    fn estimated_size(&self, py: Python<'_>) -> PyResult<u64> {
+        let scan = self.scan.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || scan.estimated_size())?)?.map_err(errors::scan)
+    }
+
+    /// Return the same scan with only these of its columns, in this order.
+    fn select(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
+        let mut scan = self.scan.get()?.clone();
+        let is_known = |name: &String| scan.shape().columns.iter().any(|(known, _)| known == name);
+        if scan.shape().inferred == Inferred::Fields && !names.iter().all(is_known) {
+            // The field may be too rare for the sample.
+            scan = self.widened(py)?.scan.get()?.clone();
+        }
+        let own = &scan.shape().columns;
+        let found = names.iter().map(|name| {
+            let column = own.iter().find(|(known, _)| known == name);
+            column.cloned().ok_or_else(|| {
+                let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
+                PyValueError::new_err(format!("there is no column {name:?}: the columns are {}", known.join(", ")))
+            })
+        });
+        let columns = found.collect::<PyResult<_>>()?;
+        self.reshaped(scan.shape().clone().only(columns))
+    }
+
+    /// Return the same scan without these of its columns. Fields that only later records have still become columns.
+    fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
+        let mut shape = self.scan.get()?.shape().clone();
+        let is_own = |name: &String| shape.columns.iter().any(|(it, of)| it == name && !matches!(of, Column::Field(_)));
+        if !names.iter().all(is_own) {
+            // A field without a column would count as new, so all fields are fixed first.
+            if shape.inferred == Inferred::Fields {
+                shape = self.widened(py)?.scan.get()?.shape().clone();
+            }
+            self.reshaped(shape.clone())?.select(py, names.clone())?;
+            let columns = shape.columns.clone();
+            shape = shape.only(columns);
+        }
+        shape.columns.retain(|(name, _)| !names.contains(name));
+        self.reshaped(shape)
+    }
+
+    /// Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them.
+    fn continued(&self) -> PyResult<NativeScan> {
+        self.reshaped(Shape { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
+    }
+
+    /// Return the same rows with only their partition, offset and timestamp.
+    fn records(&self) -> PyResult<NativeScan> {
+        self.reshaped(Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
+    }
+
+    /// The largest number of rows, if there is a limit.
+    #[getter]
+    fn most(&self) -> PyResult<Option<u64>> {
+        Ok(self.scan.get()?.parts().limit)
+    }
+
+    /// Whether the types of columns were inferred from a sample.
+    #[getter]
+    fn is_inferred(&self) -> PyResult<bool> {
+        Ok(self.scan.get()?.shape().is_inferred())
+    }
+
+    /// Whether its end is a time.
+    #[getter]
+    fn ends_at_time(&self) -> PyResult<bool> {
+        Ok(self.scan.get()?.parts().times.end.is_some())
+    }
+
+    /// The group at whose committed offsets the scan starts.
+    #[getter]
+    fn group_id(&self) -> PyResult<Option<&str>> {
+        self.group.as_ref().map(|group| Ok(group.get()?.1.as_str())).transpose()
+    }
+
+    /// Commit these offsets, by partition, for that group.
+    fn commit(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
+        let (source, group) = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
+        let (admin, topic) = (source.admin()?, self.topic()?);
+        let id = self.scan.get()?.parts().topic_id;
+        let views = runtime::wait(py, admin.describe_topics(&[topic.to_owned()]))?.map_err(errors::client)?;
+        for (_, view) in views {
+            if ![id, Uuid::ZERO].contains(&view.map_err(errors::client)?.id) && !id.is_zero() {
+                let sentence =
+                    format!("topic {topic} was created again since the scan, so its offsets are not committed");
+                return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_ID, sentence));
+            }
+        }
+        // An older scan must not take back a later one's commit. An offset after the end of the log is no such commit.
+        let committed = runtime::wait(py, admin.group_offsets(group, None))?.map_err(errors::client)?;
+        let named = |(partition, offset)| (TopicPartition::new(topic, partition), CommittedOffset::new(offset));
+        let mut offsets: HashMap<_, _> = offsets.into_iter().map(named).collect();
+        let latest = offsets.keys().map(|name| (name.clone(), LATEST)).collect();
+        let ends = runtime::wait(py, admin.list_offsets(&latest))?.map_err(errors::client)?;
+        for (name, known) in committed {
+            if let (Some(own), Some(end)) = (offsets.get_mut(&name), ends.get(&name))
+                && (own.offset..=end.offset).contains(&known.offset)
+            {
+                own.offset = known.offset;
+            }
+        }
+        runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(|error| match error.code() {
+            Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) => errors::coded(
+                code,
+                format!("group {group} has active members: a scan commits only for a group without"),
+            ),
+            _ => errors::client(error),
+        })
+    }
+
+    /// Return the same scan with column types that fit every value; this reads all records.
+    fn widened(&self, py: Python<'_>) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.clone();
+        let widened = runtime::join(py, &mut runtime::apart(move || scan.widened())?)?;
+        Ok(self.with(widened.map_err(errors::scan)?))
+    }
+
+    /// Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay.
+    fn infer_keeping(&self, py: Python<'_>, kept: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        let (scan, kept) = (self.scan.get()?.clone(), parse_schema(kept)?);
+        let found = runtime::join(py, &mut runtime::apart(move || scan.infer_keeping(kept.fields()))?)?;
+        found.and_then(|it| pickling::schema_bytes(&it).map_err(ScanError::Arrow)).map_err(errors::scan)
+    }
+
+    /// Return the same scan with at most this many rows.
+    fn limit(&self, rows: u64) -> PyResult<NativeScan> {
+        Ok(self.with(self.scan.get()?.with_limit(rows)))
+    }
+
+    /// Return the same scan with only these offsets: partition, first offset, and the offset after the last.
+    fn within(&self, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<NativeScan> {
+        let range = |(partition, start, end)| strandline_scan::PartitionRange { partition, start, end };
+        Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
+    }
+
+    /// Return the same scan without the records before this time.
+    fn since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
+        let (scan, timestamp) = (self.scan.get()?.clone(), convert::timestamp(timestamp)?);
+        let since = runtime::join(py, &mut runtime::apart(move || scan.since(timestamp))?)?;
+        Ok(self.with(since.map_err(errors::scan)?))
+    }
+
+    /// Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
+    /// types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
+    /// inferred column, and `outgrown` is set.
+    #[pyo3(signature = (views, whole=false))]
+    fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
+        let scan = self.laid_out(views)?;
+        Ok(NativeBatches::new(&scan, if whole { scan.reader_of_all() } else { scan.reader() }))
+    }
+
+    /// Split the scan into up to `count` scans with about the same number of offsets each.
+    fn splits(&self, count: usize) -> PyResult<Vec<NativeScan>> {
+        let parts = self.scan.get()?.splits(count).map_err(errors::scan)?;
+        Ok(parts.into_iter().map(|scan| self.with(scan)).collect())
+    }
+
+    /// Return everything that another process needs for the same scan, as plain values.
+    fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        pickling::write(py, &self.place, self.scan.get()?, self.auto)
+    }
+
+    /// Restore a scan from the result of `state`.
+    #[staticmethod]
+    fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
+        let (scan, place, auto) = pickling::read(py, state)?;
+        Ok(NativeScan { scan: Home::new("scan", scan), auto, place, group: None, least: BTreeMap::new() })
+    }
+}
+
+/// Reads the schema in a capsule. The capsule keeps ownership.
+fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
+    Schema::try_from(capsules::schema(capsule)?).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
+}

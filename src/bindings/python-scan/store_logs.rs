@@ -1,0 +1,88 @@
+//! Topics in an object store, read without a broker; and the store with the remote records of a cluster's topics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pyo3::exceptions::{PyOSError, PyValueError};
+use pyo3::prelude::*;
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_source as source;
+use strandline_python_source::Source;
+use strandline_scan::source::SharedSource;
+use strandline_scan::store::StoreSource;
+use strandline_scan::store::joined::JoinedSource;
+use strandline_scan::{FetchSource, ScanError, Source as _};
+use strandline_tiered::topics::{StoredTopics, TopicsError};
+
+/// How an object store is found, also by another process.
+#[derive(Clone)]
+pub struct StoreLocation {
+    /// Its URL.
+    pub(crate) url: String,
+    /// The given options, which may be secret.
+    pub(crate) options: BTreeMap<String, String>,
+    /// The cluster, if one was named.
+    pub(crate) cluster_id: Option<String>,
+}
+
+impl StoreLocation {
+    /// Lists the topics there.
+    pub(crate) fn list(&self, py: Python<'_>) -> PyResult<StoredTopics> {
+        let place = self.clone();
+        let listing = async move {
+            let options = place.options.into_iter().collect();
+            StoredTopics::list(&place.url, &options, place.cluster_id.as_deref()).await
+        };
+        runtime::wait(py, listing)?.map_err(error)
+    }
+}
+
+/// Opens a topic.
+pub(crate) fn topic(py: Python<'_>, topics: &StoredTopics, name: &str) -> PyResult<StoreSource> {
+    let (looking, wanted) = (topics.clone(), name.to_owned());
+    let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
+    let found = found.ok_or_else(|| {
+        let known = topics.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let sentence = format!("topic {name}: {} has {known}", topics.files.url());
+        errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence)
+    })?;
+    let runtime = runtime::handle()?.clone();
+    Ok(StoreSource::new(topics.files.clone(), runtime, name, found.topic_id, found.partitions))
+}
+
+fn error(error: TopicsError) -> PyErr {
+    let sentence = error.to_string();
+    match error {
+        TopicsError::Read { .. } => PyOSError::new_err(sentence),
+        TopicsError::Open(_) | TopicsError::Empty(_) | TopicsError::Cluster { .. } => PyValueError::new_err(sentence),
+    }
+}
+
+/// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
+pub(crate) fn joined(cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
+    Ok(match cluster.store()? {
+        Some(files) => Arc::new(JoinedSource::new(brokers, files.clone(), runtime::handle()?.clone())),
+        None => Arc::new(brokers),
+    })
+}
+
+/// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
+pub(crate) fn checked(py: Python<'_>, cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
+    let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
+    let source = JoinedSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
+    let checking = source.clone();
+    match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {
+        Ok(()) => Ok(Arc::new(source)),
+        Err(ScanError::Store(reason)) => {
+            let sentence = format!(
+                "remote records of topic {} are read through the brokers, because the object store has a problem: {reason}",
+                brokers.topic()
+            );
+            source::warn(py, &[sentence])?;
+            Ok(Arc::new(brokers))
+        }
+        Err(error) => Err(errors::scan(error)),
+    }
+}

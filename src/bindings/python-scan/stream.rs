@@ -1,0 +1,452 @@
+//! A followed topic: the arguments of `Topic.stream`, and the batches that it returns as records arrive.
+//!
+//! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arrow_array::RecordBatch;
+use arrow_schema::ffi::FFI_ArrowSchema;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, select_all};
+use parking_lot::Mutex;
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyIterator;
+use pyo3::types::{PyCapsule, PyList};
+use strandline_client::consumer::{Consumer, RebalanceEvent};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_config::Scope;
+use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
+use strandline_python_runtime::loops::Loop;
+use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
+use strandline_python_source::Source;
+use strandline_scan::follow::{Follow, MAX_WAIT};
+use strandline_scan::{Binary, Column, ScanError, ScanParts, Shape};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
+
+use crate::batches::NativeBatch;
+use crate::capsules::SCHEMA;
+use crate::origin::Origin;
+use crate::scan::{Fixed, ScanArguments};
+use crate::{batches, scan};
+
+/// How long a stream that is dropped or closed may take to leave its group.
+const CLOSE: Duration = Duration::from_secs(30);
+
+type Next = Result<Option<RecordBatch>, ScanError>;
+
+struct Inner {
+    follow: Arc<tokio::sync::Mutex<Follow>>,
+    on_revoke: Option<Py<PyAny>>,
+    /// The partitions that the callbacks know as assigned.
+    announced: Mutex<BTreeSet<TopicPartition>>,
+    /// The thread that has the last batch.
+    taker: Taker,
+    /// Set when an end has shown that the last batch is not finished. Nothing is committed then.
+    is_unfinished: AtomicBool,
+    /// Set when an end begins. No more rows are returned then, but `on_revoke` can still commit.
+    is_ending: AtomicBool,
+    /// Whether `on_revoke` is running for an end.
+    is_revoking: watch::Sender<bool>,
+    /// The columns and the positions after the last batch, which any thread may read.
+    shape: Mutex<Shape>,
+    positions: Mutex<BTreeMap<i32, Offset>>,
+    closed: AtomicBool,
+    /// Whether the reader closed it, rather than its cluster.
+    left: AtomicBool,
+    closing: Notify,
+    /// Fields without a column that a warning has already named.
+    warned: Mutex<BTreeSet<String>>,
+    /// The columns that were named for a topic without fields.
+    named: Option<Vec<(String, String)>>,
+    /// Columns without a type of their own that a warning has already named.
+    as_text: Mutex<BTreeSet<String>>,
+}
+
+impl Inner {
+    fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<Follow>> {
+        self.check_open()?;
+        handlers::end_interrupted_waits(py);
+        self.follow
+            .clone()
+            .try_lock_owned()
+            .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
+    }
+
+    /// Returns the result of [`Follow::next`]; `None` if the stream is closed meanwhile.
+    async fn next(&self, follow: &mut Follow, timeout: Option<Duration>) -> Option<Next> {
+        let closing = self.closing.notified();
+        if self.is_ending.load(Ordering::Acquire) {
+            return None;
+        }
+        tokio::select! {
+            next = follow.next(timeout) => Some(next),
+            () = closing => None,
+        }
+    }
+
+    /// Keeps the columns and positions after a batch, and warns about its fields.
+    fn note(
+        &self,
+        py: Python<'_>,
+        topic: &str,
+        mut follow: OwnedMutexGuard<Follow>,
+        batch: Option<&RecordBatch>,
+    ) -> PyResult<()> {
+        self.shape.lock().clone_from(follow.shape());
+        self.positions.lock().clone_from(follow.positions());
+        let mut known = self.warned.lock();
+        let new = follow.notices().left_out.iter().filter(|(field, _)| !known.contains(*field));
+        let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
+        known.extend(new.keys().cloned());
+        let warnings: Vec<String> =
+            follow.notices().warnings.iter().filter(|it| known.insert((*it).clone())).cloned().collect();
+        drop(known);
+        let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
+        // Warnings run Python code, in which a signal handler may need the stream.
+        drop(follow);
+        batches::warn(py, topic, &new)?;
+        strandline_python_source::warn(py, &warnings)?;
+        untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
+    }
+
+    /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
+    /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
+    fn check_untyped(&self, follow: &mut Follow, batch: &RecordBatch) -> Vec<String> {
+        let shape = follow.shape();
+        let Some(json) = &shape.json else { return Vec::new() };
+        let mut fields = shape.columns.iter().filter_map(|(_, column)| match column {
+            Column::Field(index) => json.fields().get(*index),
+            _ => None,
+        });
+        if self.named.is_some() && fields.all(|field| field.data_type().is_null()) {
+            follow.infer_from_first_rows(self.named.clone());
+            return Vec::new();
+        }
+        let mut known = self.as_text.lock();
+        shape.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
+    }
+
+    /// Ends the waits for rows.
+    fn stop_reading(&self) {
+        self.is_ending.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+    }
+
+    /// Waits for a call that needs the stream, and begins it again if a signal handler needed the stream meanwhile.
+    fn wait<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        call: impl Fn(OwnedMutexGuard<Follow>) -> BoxFuture<'static, T>,
+    ) -> PyResult<T> {
+        loop {
+            if let Some(output) = handlers::wait_or_yield(py, call(self.follow(py)?))? {
+                return Ok(output);
+            }
+        }
+    }
+
+    fn check_open(&self) -> PyResult<()> {
+        if self.closed.load(Ordering::Acquire) { Err(errors::closed("stream")) } else { Ok(()) }
+    }
+}
+
+impl Close for Inner {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+        let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
+        let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
+        let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
+        let (partitions, inner) = (types::partitions(py, &partitions)?.into_any().unbind(), self.clone());
+        self.is_revoking.send_replace(true);
+        let callback = LastCallback::new(on_revoke.clone_ref(py), partitions, move |_| {
+            inner.is_revoking.send_replace(false);
+        });
+        self.stop_reading();
+        self.is_unfinished.store(!self.taker.has_finished(py, ending)?, Ordering::Release);
+        // The callback may use the stream, so a thread that waits for rows must have released it.
+        runtime::wait(py, async { drop(self.follow.lock().await) })?;
+        Ok(Some(callback))
+    }
+
+    fn close(self: Arc<Self>, within: Duration) -> Closing {
+        self.stop_reading();
+        let closing = async move {
+            let _ = self.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
+            self.closed.store(true, Ordering::Release);
+            self.follow.lock().await.close(within).await;
+        };
+        Box::pin(async move { tokio::time::timeout(within, closing).await.unwrap_or_default() })
+    }
+}
+
+/// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
+#[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
+pub struct Following<'a, 'py> {
+    pub max_wait: Option<f64>,
+    pub group_id: Option<&'a str>,
+    pub commit: bool,
+    /// `on_assign`, `on_revoke` and `on_lost`.
+    pub callbacks: [Option<Bound<'py, PyAny>>; 3],
+}
+
+/// Follows `topic` from the given start.
+pub fn make<'py>(
+    py: Python<'py>,
+    source: &Arc<Source>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+    following: Following<'_, 'py>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let all = given.partitions.is_none();
+    let isolation = given.isolation.to_owned();
+    if let (false, Some(group)) = (all, following.group_id) {
+        let sentence = format!(
+            "partitions and group_id cannot be used together, because group {group:?} assigns the \
+                                partitions: leave out one of them"
+        );
+        return Err(PyValueError::new_err(sentence));
+    }
+    let has_callbacks = following.callbacks.iter().any(Option::is_some);
+    if has_callbacks && following.group_id.is_none() {
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost need a group: give the stream a group_id"));
+    }
+    if let Some(wrong) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
+        return Err(PyTypeError::new_err(format!("a callback is {wrong:?}: it must be a function of the partitions")));
+    }
+    let max_wait = match following.max_wait {
+        None => MAX_WAIT,
+        Some(seconds) => Duration::try_from_secs_f64(seconds)
+            .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
+    };
+    let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let mut parts: ScanParts = scan.parts();
+    for range in &mut parts.ranges {
+        range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
+    }
+    if auto {
+        // The layout that pyarrow can process.
+        parts.shape.binary = Binary::Large;
+    }
+    // If retention has removed the next records, a member of a group resets its position; a stream without a group
+    // returns an error.
+    let reset = if following.group_id.is_some() { "earliest" } else { "none" };
+    let own = [
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", reset),
+        ("isolation.level", &isolation),
+        // Following a deleted topic must not create it again.
+        ("allow.auto.create.topics", "false"),
+    ];
+    // Without a group here, that of the client does not count.
+    let own: Vec<_> = own.into_iter().chain([("group.id", following.group_id.unwrap_or_default())]).collect();
+    let values = source.values(py, Scope::Consumer, None, None, &own)?;
+    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+    let shape = parts.shape.clone();
+    let mut follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    if lacks_fields {
+        follow.infer_from_first_rows(columns.clone());
+    }
+    if has_callbacks {
+        follow.report_rebalances();
+    }
+    let inner = Arc::new(Inner {
+        positions: Mutex::new(follow.positions().clone()),
+        follow: Arc::new(tokio::sync::Mutex::new(follow)),
+        on_revoke: following.callbacks[1].clone().map(Bound::unbind),
+        announced: Mutex::default(),
+        taker: Taker::default(),
+        is_unfinished: AtomicBool::new(false),
+        is_ending: AtomicBool::new(false),
+        is_revoking: watch::Sender::new(false),
+        shape: Mutex::new(shape),
+        closed: AtomicBool::new(false),
+        left: AtomicBool::new(false),
+        closing: Notify::new(),
+        warned: Mutex::default(),
+        named: columns.filter(|_| lacks_fields),
+        as_text: Mutex::default(),
+    });
+    source.register(&inner)?;
+    let native = NativeStream {
+        inner: Home::new("stream", inner),
+        topic: topic.to_owned(),
+        group_id: following.group_id.map(ToOwned::to_owned),
+    };
+    names::stream::Stream.call(py, (native, following.callbacks))
+}
+
+/// Returns the offsets that a transaction commits for a `Stream`, and the identity to commit them with; `None` for an
+/// object of another class.
+pub fn offsets_to_send(
+    given: &Bound<'_, PyAny>,
+) -> PyResult<Option<(Committer, HashMap<TopicPartition, CommittedOffset>)>> {
+    let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
+    native.get().inner.get()?.follow(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
+}
+
+/// A followed topic; the native part of `strandline.Stream`.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeStream {
+    inner: Home<Arc<Inner>>,
+    topic: String,
+    group_id: Option<String>,
+}
+
+#[pymethods]
+impl NativeStream {
+    /// The topic's name.
+    #[getter]
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// The id of its consumer group.
+    #[getter]
+    fn group_id(&self) -> Option<&str> {
+        self.group_id.as_deref()
+    }
+
+    /// The columns: the name and the content of each.
+    #[getter]
+    fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
+        let shape = self.inner.get()?.shape.lock();
+        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+    }
+
+    /// The offset after the returned rows of each partition.
+    #[getter]
+    fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
+        Ok(self.inner.get()?.positions.lock().clone())
+    }
+
+    /// Return an Arrow schema in a capsule.
+    fn schema<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
+        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.shape.lock().schema().as_ref());
+        PyCapsule::new_with_value(py, schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?, SCHEMA)
+    }
+
+    /// Return the assigned partitions; `None` while another thread reads the stream.
+    fn assignment<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
+        let inner = self.inner.get()?;
+        let Ok(follow) = inner.follow.try_lock() else { return Ok(None) };
+        types::partitions(py, &follow.assignment()).map(Some)
+    }
+
+    /// Return the iterator for one loop over `batches`.
+    fn watch(&self, batches: Py<PyIterator>) -> PyResult<Loop> {
+        Ok(self.inner.get()?.taker.watch.watch(batches))
+    }
+
+    /// Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
+    /// `timeout` seconds; then there are no rows.
+    #[staticmethod]
+    #[pyo3(signature = (streams, timeout))]
+    fn next(py: Python<'_>, streams: Vec<Py<Self>>, timeout: Option<f64>) -> PyResult<(usize, Option<NativeBatch>)> {
+        let timeout = convert::timeout(timeout)?;
+        let inners = streams.iter().map(|stream| stream.get().inner.get()).collect::<PyResult<Vec<_>>>()?;
+        if inners.is_empty() {
+            return Err(PyValueError::new_err("there is no stream to read"));
+        }
+        let read = |inner: &Arc<Inner>| -> PyResult<_> {
+            inner.taker.note_thread();
+            let (mut follow, inner) = (inner.follow(py)?, inner.clone());
+            Ok(Box::pin(async move { (inner.next(&mut follow, timeout).await, follow) }))
+        };
+        let ((next, follow), index) = loop {
+            let reads = select_all(inners.iter().copied().map(read).collect::<PyResult<Vec<_>>>()?);
+            if let Some(first) = handlers::wait_or_yield(py, Box::pin(reads.map(|(read, index, _)| (read, index))))? {
+                break first;
+            }
+        };
+        let next = next.ok_or_else(|| errors::closed("stream"))?.map_err(errors::scan)?;
+        inners[index].note(py, &streams[index].get().topic, follow, next.as_ref())?;
+        Ok((index, next.map(NativeBatch::new)))
+    }
+
+    /// Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions.
+    fn next_rebalance<'py>(&self, py: Python<'py>) -> PyResult<Option<(usize, Bound<'py, PyList>)>> {
+        let inner = self.inner.get()?;
+        let rebalance = inner.follow(py)?.next_rebalance();
+        let (kind, partitions) = match rebalance {
+            None => return Ok(None),
+            Some(RebalanceEvent::Assigned(partitions)) => (0, partitions),
+            Some(RebalanceEvent::Revoked(partitions)) => (1, partitions),
+            Some(RebalanceEvent::Lost(partitions)) => (2, partitions),
+        };
+        for name in &partitions {
+            let mut announced = inner.announced.lock();
+            let _ = if kind == 0 { announced.insert(name.clone()) } else { announced.remove(name) };
+        }
+        Ok(Some((kind, types::partitions(py, &partitions)?)))
+    }
+
+    /// Continue these partitions at these offsets.
+    fn seek(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        let mut follow = inner.follow(py)?;
+        let moved = runtime::wait(py, async { follow.seek(&offsets) })?;
+        inner.positions.lock().clone_from(follow.positions());
+        moved.map_err(errors::client)
+    }
+
+    /// Pause or resume these partitions.
+    fn set_paused(&self, py: Python<'_>, partitions: Vec<i32>, paused: bool) -> PyResult<()> {
+        let mut follow = self.inner.get()?.follow(py)?;
+        let setting = async { if paused { follow.pause(&partitions) } else { follow.resume(&partitions) } };
+        runtime::wait(py, setting)?.map_err(errors::client)
+    }
+
+    /// Return the paused partitions.
+    fn paused(&self, py: Python<'_>) -> PyResult<Vec<i32>> {
+        Ok(self.inner.get()?.follow(py)?.paused())
+    }
+
+    /// Return the offset after the last readable record of each partition.
+    fn end_offsets(&self, py: Python<'_>) -> PyResult<BTreeMap<i32, Offset>> {
+        self.inner
+            .get()?
+            .wait(py, |follow| Box::pin(async move { follow.end_offsets().await }))?
+            .map_err(errors::client)
+    }
+
+    /// Commit the offsets of the returned rows.
+    fn commit(&self, py: Python<'_>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        if inner.is_unfinished.load(Ordering::Acquire) {
+            return inner.check_open();
+        }
+        inner.wait(py, |mut follow| Box::pin(async move { follow.commit().await }))?.map_err(errors::scan)
+    }
+
+    /// Leave the group and close all connections; a second call does nothing.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        inner.left.store(true, Ordering::Release);
+        let callback = inner.clone().begin_close(py, Ending::Call)?;
+        Call::raw(inner.clone().close(CLOSE), nothing).after(callback).wait(py).map(drop)
+    }
+
+    /// Whether the reader closed it, and whether it is closed at all.
+    #[getter]
+    fn closed(&self) -> PyResult<(bool, bool)> {
+        let inner = self.inner.get()?;
+        Ok((inner.left.load(Ordering::Acquire), inner.closed.load(Ordering::Acquire)))
+    }
+}
+
+impl Drop for NativeStream {
+    fn drop(&mut self) {
+        if let Ok(inner) = self.inner.get()
+            && !inner.closed.load(Ordering::Acquire)
+        {
+            runtime::close_behind(inner.clone(), CLOSE);
+        }
+    }
+}

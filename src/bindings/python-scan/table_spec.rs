@@ -1,0 +1,72 @@
+//! How `send_table` uses the columns of a table, and keys as text.
+
+use arrow_array::RecordBatchReader;
+use arrow_cast::can_cast_types;
+use arrow_schema::{DataType, Field};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_columns::encoder::is_uuid;
+use strandline_scan::TableOptions;
+use strandline_scan::plan::{Made, Placed, with_key};
+
+/// The batches of a table or stream.
+pub type Batches = Box<dyn RecordBatchReader + Send>;
+
+/// The name of the column that is added for keys as text.
+const TEXT_KEY: &str = "__key_as_text__";
+
+/// The checked arguments of `send_table`.
+pub struct TableSpec {
+    pub(crate) options: TableOptions,
+    /// The format of the value.
+    pub(crate) format: String,
+    has_text_key: bool,
+}
+
+impl TableSpec {
+    /// Checks the formats of the key and the value against the other options.
+    pub fn new(mut options: TableOptions, key_format: &str, keep: bool, format: &str) -> PyResult<TableSpec> {
+        let refused = |sentence: String| Err(PyValueError::new_err(sentence));
+        let key_format = if key_format == "utf8" { "text" } else { key_format };
+        if !matches!(key_format, "binary" | "text") {
+            return refused(format!("key_format is {key_format:?}: it must be 'binary' or 'text'"));
+        }
+        if options.key == Made::Null && (keep || key_format == "text") {
+            return refused("key_format and keep_key need a key: name its column with key=".to_owned());
+        }
+        if keep && options.value != Made::Rest {
+            return refused("keep_key works only without value: name the key's column in value instead".to_owned());
+        }
+        if options.allow_nan && format != "json" {
+            return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
+        }
+        if keep {
+            options.value = Made::RestAndKey;
+        }
+        Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text" })
+    }
+
+    /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
+    pub fn apply(&self, batches: Batches) -> PyResult<(Batches, TableOptions)> {
+        let (schema, mut options) = (batches.schema(), self.options.clone());
+        let (true, Made::Column(name)) = (self.has_text_key, &self.options.key) else { return Ok((batches, options)) };
+        // The plan reports a missing column.
+        let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
+        let kind = field.data_type();
+        if kind.is_floating() || kind.is_nested() || !(is_uuid(field) || can_cast_types(kind, &DataType::LargeUtf8)) {
+            let sentence =
+                format!("key: column {name:?} is {kind}, which has no exact text: cast it to integers or text");
+            return Err(PyValueError::new_err(sentence));
+        }
+        // The original column stays if it has another use.
+        let stays = options.value != Made::Rest
+            || options.timestamp.as_ref() == Some(name)
+            || options.partition == Placed::Column(name.clone());
+        if options.value == Made::RestAndKey {
+            options.value = Made::Rest;
+        }
+        options.key = Made::Column(TEXT_KEY.to_owned());
+        let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
+        Ok((Box::new(with_key(batches, (index, stays), key)), options))
+    }
+}

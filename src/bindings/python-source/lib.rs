@@ -1,0 +1,385 @@
+//! The state that all clients of one cluster share: its address, their common config keys, and the clients to close
+//! with it.
+
+pub mod brokers;
+pub mod settings;
+pub mod store_keys;
+pub mod temporary;
+pub mod time;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::exceptions::PyUserWarning;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyMapping, PyTuple};
+use strandline_admin::Admin;
+use strandline_client::Connector;
+use strandline_cluster::log_source;
+use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_common::ids::Timestamp;
+use strandline_common::transport::Tcp;
+use strandline_config::adopt::Adopted;
+use strandline_config::{Scope, Values, find};
+use strandline_console::Served;
+use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::closing::{Ending, LastCallback};
+use strandline_python_runtime::tokens::Provider;
+use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, kinds, log};
+use strandline_registry::client::RegistryClient;
+use strandline_registry::client::settings::Settings;
+use strandline_scan::LogSource;
+use strandline_security::Security;
+use strandline_security::token::TokenSource;
+use strandline_tiered::Files;
+
+use crate::brokers::Brokers;
+
+static COMMITS_SOON: AtomicBool = AtomicBool::new(false);
+
+/// Gives each new consumer of this process an `auto.commit.interval.ms` of 50, for the explorer's runs with faults.
+#[pyfunction]
+pub fn _commit_soon() {
+    COMMITS_SOON.store(true, Ordering::Relaxed);
+}
+
+/// A cluster, as its clients see it.
+pub struct Source {
+    bootstrap: String,
+    config: Vec<(String, String)>,
+    /// The brokers, if they run in this process: they keep running while a client exists, unless they are closed.
+    brokers: Option<Arc<Brokers>>,
+    /// The clock of the clients.
+    clock: SharedClock,
+    clients: Registry,
+    consoles: Mutex<Vec<Arc<Open>>>,
+    admin: Admin,
+    tokens: Option<Arc<Provider>>,
+    /// The client of the schema registry, if one is configured.
+    registry: Option<Arc<RegistryClient>>,
+    /// The object store with remote records of the topics, if it is known.
+    store: Option<Files>,
+}
+
+/// The [`Source`] of a `Cluster` or a `Client`, for functions that take either.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct SourceHandle(pub Arc<Source>);
+
+impl Source {
+    /// Returns the state that the clients of the cluster share.
+    pub fn of_brokers(brokers: &Arc<Brokers>, py: Python<'_>) -> PyResult<Arc<Source>> {
+        let mut own = brokers.access.own_client();
+        let urls = brokers.local.schema_registries();
+        if !urls.is_empty() {
+            own.push(("schema.registry.url".to_owned(), urls.join(",")));
+            if let Some((user, password)) = brokers.access.users.first() {
+                let login = format!("{user}:{}", password.reveal());
+                own.push(("schema.registry.basic.auth.user.info".to_owned(), login));
+            }
+        }
+        if let Some((url, options)) = brokers.local.store_of_remote_segments() {
+            own.extend(store_keys::client_keys(&url, store_keys::options(&options)?)?);
+        }
+        Source::new(py, brokers.local.bootstrap_servers(), own, Some(brokers.clone()), None)
+    }
+
+    /// Creates the state for the cluster at these servers, with config keys for all its clients.
+    pub fn new(
+        py: Python<'_>,
+        bootstrap: String,
+        config: Vec<(String, String)>,
+        brokers: Option<Arc<Brokers>>,
+        tokens: Option<Arc<Provider>>,
+    ) -> PyResult<Arc<Source>> {
+        log::show();
+        closing::watch_exit(py)?;
+        let values = |scope| {
+            let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(of_scope(scope, &config));
+            Values::client(scope, pairs).map_err(|error| errors::config(&error))
+        };
+        // A wrong value is refused here, where the user wrote it. What has no effect on a client is reported with it.
+        values(Scope::Producer)?;
+        values(Scope::Consumer)?;
+        let (values, notices) = values(Scope::Admin)?;
+        warn(py, &notices)?;
+        let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
+        let admin = Admin::new(connector(&clock, &tokens)?, &values).map_err(errors::client)?;
+        let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
+        warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
+        let registry =
+            settings.map(|settings| Arc::new(RegistryClient::new(settings, Tcp::shared(), SystemClock::shared())));
+        let (clients, consoles, store) = (Registry::default(), Mutex::default(), store_keys::of_client(&config)?);
+        Ok(Arc::new(Source { bootstrap, config, brokers, clock, clients, consoles, admin, tokens, registry, store }))
+    }
+
+    /// Creates the state for a cluster from the arguments of Python callers. The settings are those of one kind of client, or
+    /// with [`Scope::Client`] those of all. The servers may be among them.
+    pub fn with_configs(
+        py: Python<'_>,
+        scope: Scope,
+        bootstrap_servers: Option<&Bound<'_, PyAny>>,
+        config: Option<&Bound<'_, PyDict>>,
+        keywords: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Arc<Source>> {
+        Source::with_services(py, scope, bootstrap_servers, Vec::new(), config, keywords)
+    }
+
+    /// Does the same with keys for the schema registry and the object store, which override those in the settings.
+    pub fn with_services(
+        py: Python<'_>,
+        scope: Scope,
+        bootstrap_servers: Option<&Bound<'_, PyAny>>,
+        services: Vec<(String, String)>,
+        config: Option<&Bound<'_, PyDict>>,
+        keywords: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Arc<Source>> {
+        // The clients of confluent-kafka take their settings as the first argument.
+        if let Some(first) = bootstrap_servers.filter(|first| first.cast::<PyMapping>().is_ok()) {
+            let all = kinds::mapping("bootstrap_servers", first)?.copy()?;
+            config.map(|config| all.update(config.as_mapping())).transpose()?;
+            return Source::with_services(py, scope, None, services, Some(&all), keywords);
+        }
+        let tokens = Provider::among(config, keywords)?;
+        let Adopted { pairs, registry: mut of_registry, notices } = settings::adopted(scope, config, keywords)?;
+        warn(py, &notices)?;
+        let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
+        let bootstrap = match bootstrap_servers {
+            Some(given) => convert::config_value("bootstrap_servers", given).map_err(|_| {
+                kinds::refused("bootstrap_servers", given, "'host:port', a list of those, or a dict of settings")
+            })?,
+            None => servers.into_iter().next_back().map(|(_, servers)| servers).ok_or_else(|| {
+                let must =
+                    "name the brokers of the cluster, as in connect(\"host:9092\"), or bootstrap.servers in config";
+                errors::invalid(format!("there are no bootstrap_servers: {must}"))
+            })?,
+        };
+        of_registry.extend(services);
+        let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(of_registry).collect();
+        Source::new(py, bootstrap, config, None, tokens)
+    }
+
+    /// Returns the callable that provides tokens, if the user gave one.
+    pub fn token_provider(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+        self.tokens.as_ref().map(|tokens| tokens.object(py))
+    }
+
+    /// Returns the servers: `host:port,...`. Those of a cluster on this machine change with its brokers.
+    pub fn bootstrap(&self) -> String {
+        self.brokers.as_ref().map_or_else(|| self.bootstrap.clone(), |brokers| brokers.local.bootstrap_servers())
+    }
+
+    /// Returns the config keys for all clients.
+    pub fn config(&self) -> &[(String, String)] {
+        &self.config
+    }
+
+    /// Returns the client of the schema registry; `None` if there is none.
+    pub fn registry(&self) -> Option<&Arc<RegistryClient>> {
+        self.registry.as_ref()
+    }
+
+    /// Returns the object store with remote records of the topics, if it is known. If the brokers run in this process, it has
+    /// their current keys.
+    pub fn store(&self) -> PyResult<Option<&Files>> {
+        if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
+            store_keys::use_keys_of(&brokers.local, files)?;
+        }
+        Ok(self.store.as_ref())
+    }
+
+    /// Returns the clock, network and runtime that its clients use.
+    pub fn connector(&self) -> PyResult<Connector> {
+        if self.brokers.as_ref().is_some_and(|brokers| brokers.is_closed()) {
+            return Err(errors::closed("cluster"));
+        }
+        connector(&self.clock, &self.tokens)
+    }
+
+    /// Returns the brokers, if they run in this process.
+    pub fn brokers(&self) -> Option<&Arc<Brokers>> {
+        self.brokers.as_ref()
+    }
+
+    /// Returns the logs of a topic, if the brokers run in this process.
+    pub fn log_source(&self, topic: &str) -> Option<impl Future<Output = Result<LogSource, ErrorCode>> + Send + use<>> {
+        let local = self.brokers.as_ref()?.local().clone();
+        if local.is_apart() {
+            return None;
+        }
+        let topic = topic.to_owned();
+        Some(async move { log_source(&local, &topic).await })
+    }
+
+    /// Returns the current time of its clients.
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Returns the admin client that everything of this cluster shares.
+    pub fn admin(&self) -> PyResult<&Admin> {
+        if let Some(brokers) = &self.brokers {
+            if brokers.is_closed() {
+                return Err(errors::closed("cluster"));
+            }
+            brokers.local().doubt_unheard(self.admin.network());
+        }
+        Ok(&self.admin)
+    }
+
+    /// Returns the same admin client, for a call that may outlive its caller.
+    pub fn asker(self: &Arc<Self>) -> PyResult<Asker> {
+        self.admin().map(|_| Asker(self.clone()))
+    }
+
+    /// Returns a client's configuration. In order of precedence: the keywords, `config`, `own`, the settings for all
+    /// clients.
+    pub fn values(
+        &self,
+        py: Python<'_>,
+        scope: Scope,
+        config: Option<&Bound<'_, PyDict>>,
+        keywords: Option<&Bound<'_, PyDict>>,
+        own: &[(&str, &str)],
+    ) -> PyResult<Values> {
+        let given = settings::adopted(scope, config, keywords)?;
+        let servers = self.bootstrap();
+        let mut all = vec![(SERVERS, servers.as_str())];
+        all.extend(of_scope(scope, &self.config));
+        all.extend(own);
+        all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
+        if scope == Scope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
+            all.push(("auto.commit.interval.ms", "50"));
+        }
+        let (values, notices) = Values::client(scope, all).map_err(|error| errors::config(&error))?;
+        warn(py, &given.notices)?;
+        if self.registry.is_none() && !given.registry.is_empty() {
+            let sentence =
+                "the schema registry has no effect on a single client: name it in connect(schema_registry=...)";
+            warn(py, &[sentence.to_owned()])?;
+        }
+        warn(py, &notices)?;
+        Ok(values)
+    }
+
+    /// Registers a client to be closed with the cluster, or at the interpreter's exit.
+    pub fn register(&self, client: &Arc<impl Close + 'static>) -> PyResult<()> {
+        self.clients.add(client);
+        runtime::close_at_exit(client)
+    }
+
+    /// Keeps a console open until it, the cluster or the client is closed, even if Python drops its object.
+    pub fn keep(&self, console: &Arc<Open>) -> PyResult<()> {
+        let mut consoles = self.consoles.lock();
+        consoles.retain(|known| !known.is_closed());
+        consoles.push(console.clone());
+        self.register(console)
+    }
+
+    /// Begins to close all registered clients, and returns their callbacks.
+    pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
+        self.clients.begin_close(py, ending)
+    }
+
+    /// Closes all registered clients, and the connections of the admin client.
+    pub async fn close(&self, within: Duration) {
+        self.clients.close(within).await;
+        self.admin.close();
+    }
+}
+
+/// An admin client that keeps the cluster's state alive.
+pub struct Asker(Arc<Source>);
+
+impl std::ops::Deref for Asker {
+    type Target = Admin;
+
+    fn deref(&self) -> &Admin {
+        &self.0.admin
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        self.admin.close();
+    }
+}
+
+/// Returns the exception for a client without a schema registry.
+pub fn no_registry() -> PyErr {
+    let sentence = "this needs a schema registry: connect(..., schema_registry=\"http://host:8081\"), or \
+                    Cluster(schema_registry=True)";
+    errors::invalid(sentence)
+}
+
+fn connector(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
+    let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn TokenSource>);
+    Ok(Connector {
+        transport: Tcp::shared(),
+        clock: clock.clone(),
+        runtime: runtime::handle()?.clone(),
+        tokens,
+        security: Security::default(),
+    })
+}
+
+/// The key of the brokers' addresses.
+const SERVERS: &str = "bootstrap.servers";
+
+/// Returns the settings that a client of this scope has, among those for all clients.
+fn of_scope(scope: Scope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
+    let own = config.iter().filter(move |(name, _)| find(scope, name).is_some());
+    own.map(|(name, value)| (name.as_str(), value.as_str()))
+}
+
+/// Shows sentences to the user as warnings.
+pub fn warn(py: Python<'_>, notices: &[String]) -> PyResult<()> {
+    for notice in notices {
+        let text = std::ffi::CString::new(notice.as_str()).unwrap_or_default();
+        PyErr::warn(py, &py.get_type::<PyUserWarning>(), &text, 1)?;
+    }
+    Ok(())
+}
+
+/// A page that is served until it is closed, or its cluster or client is.
+pub struct Open {
+    /// The address of the page.
+    pub url: String,
+    /// The server of the page; `None` once it is closed.
+    pub served: Mutex<Option<Served>>,
+}
+
+impl Open {
+    /// Returns whether the page was closed.
+    pub fn is_closed(&self) -> bool {
+        self.served.lock().is_none()
+    }
+}
+
+impl Close for Open {
+    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+        let served = self.served.lock().take();
+        Box::pin(async move {
+            if let Some(served) = served {
+                served.close().await;
+            }
+        })
+    }
+}
+
+/// The result of `__reduce__`: a callable that recreates the object, and its arguments.
+pub type Reduced<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
+
+/// Returns what pickle stores for an object that `method` of a `Client` creates: another process opens its own
+/// connections.
+pub fn reduced<'py>(py: Python<'py>, source: &Arc<Source>, method: &str, name: Option<&str>) -> PyResult<Reduced<'py>> {
+    let class = names::extension::Client.get(py)?;
+    let client = class.call_method1("_of", (SourceHandle(source.clone()),))?;
+    Ok((client.getattr(method)?, PyTuple::new(py, name)?))
+}
+
+/// How long the clients of a cluster that is closed may take to send their accepted records and to leave their groups.
+pub const CLOSE_CLIENTS: Duration = Duration::from_secs(30);

@@ -1,0 +1,491 @@
+//! A topic by its name; its properties send requests to the cluster.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+use strandline_admin::configs::Resource;
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::numbers::{bytes, grouped};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, arg, convert, either, errors, types};
+use strandline_python_scan::origin::Origin;
+use strandline_python_scan::scan::ScanArguments;
+use strandline_python_scan::scannable;
+use strandline_python_scan::stream::Following;
+use strandline_python_scan::{scan, stream};
+use strandline_python_source::{Reduced, Source, reduced};
+
+use crate::clients::described;
+
+/// How long a repr waits for the cluster, and a count for records.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A topic of a cluster, by its name; each property sends a new request.
+///
+/// Created by `Cluster.topic`, `Cluster.create_topic` and the same methods of a `Client`. Its repr has the number of
+/// partitions and records, the size and the replication.
+///
+/// >>> from strandline import Cluster
+/// >>> with Cluster() as cluster:
+/// ...     cluster.create_topic("flights", num_partitions=4)
+/// Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
+#[pyclass(frozen, module = "strandline")]
+pub(crate) struct Topic {
+    inner: Home<(Arc<Source>, String)>,
+}
+
+/// Returns the result of a call with a single item.
+fn only<K, T>(each: Result<Vec<(K, Result<T>)>>) -> Result<T> {
+    let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not answer"));
+    each?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
+}
+
+impl Topic {
+    pub(crate) fn new(source: &Arc<Source>, name: &str) -> Topic {
+        Topic { inner: Home::new("topic", (source.clone(), name.to_owned())) }
+    }
+
+    pub(crate) fn parts(&self) -> PyResult<(&Arc<Source>, &str)> {
+        self.inner.get().map(|(source, name)| (source, name.as_str()))
+    }
+
+    fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
+        self.parts().map(|(source, name)| (Origin::Cluster(source), name))
+    }
+
+    fn view(&self, py: Python<'_>) -> PyResult<Arc<TopicView>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        runtime::wait(py, async { only(admin.describe_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+    }
+
+    fn offsets(&self, py: Python<'_>, timestamp: i64) -> PyResult<Vec<Offset>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            offsets(admin, &view, timestamp).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+}
+
+type Client = strandline_admin::Admin;
+
+fn partitions(view: &TopicView) -> Vec<TopicPartition> {
+    (0..view.partitions.len()).map(|index| TopicPartition::new(&*view.name, index as i32)).collect()
+}
+
+async fn offsets(admin: &Client, view: &TopicView, timestamp: i64) -> Result<Vec<Offset>> {
+    let names = partitions(view);
+    let wanted: HashMap<_, _> = names.iter().map(|name| (name.clone(), timestamp)).collect();
+    let found = admin.list_offsets(&wanted).await?;
+    Ok(names.iter().map(|name| found.get(name).map_or(0, |listed| listed.offset)).collect())
+}
+
+async fn record_count(admin: &Client, view: &TopicView) -> Result<i64> {
+    let (starts, ends) = (offsets(admin, view, EARLIEST).await?, offsets(admin, view, LATEST).await?);
+    let ranges = partitions(view).into_iter().zip(starts.into_iter().zip(ends));
+    let ranges: Vec<_> = ranges.map(|(partition, (start, end))| (partition, start, end)).collect();
+    Ok(admin.count_records(&ranges, PATIENCE / 2).await.into_iter().sum())
+}
+
+/// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
+async fn sizes(admin: &Client, view: &TopicView) -> Result<(i64, Option<i64>)> {
+    let (mut local, mut remote) = (0, Some(0));
+    for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
+        for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
+            let TopicPartition { topic, partition } = &replica.partition;
+            let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
+            let leads = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
+            if leads && !replica.is_future {
+                local += replica.size;
+                remote = remote.zip(replica.remote_size).map(|(sum, size)| sum + size);
+            }
+        }
+    }
+    Ok((local, remote))
+}
+
+fn no_remote_size() -> PyErr {
+    let sentence = "the brokers cannot read the object store: local_size has the part on their disks";
+    errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence.to_owned())
+}
+
+impl Topic {
+    fn sizes(&self, py: Python<'_>) -> PyResult<(i64, Option<i64>)> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            sizes(admin, &view).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+}
+
+/// Returns the topic's repr.
+async fn summary(admin: &Client, name: &str) -> Result<String> {
+    let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
+        view => view?,
+    };
+    let count = view.partitions.len();
+    let replicas = view.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0);
+    let behind = view.partitions.iter().filter(|partition| partition.isr.len() < partition.replicas.len()).count();
+    let state = match behind {
+        0 => "in sync".to_owned(),
+        behind => format!("{behind} of them not in sync"),
+    };
+    let plural = if count == 1 { "" } else { "s" };
+    let records = grouped(record_count(admin, &view).await?);
+    let size = match sizes(admin, &view).await? {
+        (local, Some(0)) => bytes(local),
+        (local, Some(remote)) => {
+            format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
+        }
+        (local, None) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+    };
+    Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
+}
+
+scannable!(Topic);
+
+#[pymethods]
+impl Topic {
+    /// Its name.
+    #[getter]
+    fn name(&self) -> PyResult<&str> {
+        Ok(self.parts()?.1)
+    }
+
+    /// The number of partitions.
+    #[getter]
+    fn num_partitions(&self, py: Python<'_>) -> PyResult<usize> {
+        Ok(self.view(py)?.partitions.len())
+    }
+
+    /// Another name for `num_partitions`.
+    #[getter]
+    fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
+        self.num_partitions(py)
+    }
+
+    /// The number of replicas of its partitions.
+    #[getter]
+    fn replication_factor(&self, py: Python<'_>) -> PyResult<usize> {
+        Ok(self.view(py)?.partitions.first().map_or(0, |partition| partition.replicas.len()))
+    }
+
+    /// Return whether the broker reports that this client lacks the permission to write to the topic.
+    fn _denies_writing(&self, py: Python<'_>) -> PyResult<bool> {
+        /// The first version of Metadata that returns the authorized operations.
+        const WITH_OPERATIONS: i16 = 8;
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let connection = admin.network().any().await?;
+            if connection.version(ApiKey::Metadata)? < WITH_OPERATIONS {
+                return Ok::<_, ClientError>(false);
+            }
+            let request = MetadataRequest {
+                topics: Some(vec![MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() }]),
+                allow_auto_topic_creation: false,
+                include_topic_authorized_operations: true,
+                ..Default::default()
+            };
+            let denies = |operations: i32| operations > 0 && operations & (1 << Operation::Write as i8) == 0;
+            Ok(connection.call(&request).await?.topics.iter().any(|topic| denies(topic.topic_authorized_operations)))
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+
+    /// The number of records, counted as by `Admin.count_records`.
+    #[getter]
+    fn record_count(&self, py: Python<'_>) -> PyResult<i64> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            record_count(admin, &view).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+
+    /// The size of the records in bytes, counted once regardless of the replication factor: `local_size` plus `remote_size`.
+    #[getter]
+    fn size(&self, py: Python<'_>) -> PyResult<i64> {
+        let (local, remote) = self.sizes(py)?;
+        Ok(local + remote.ok_or_else(no_remote_size)?)
+    }
+
+    /// The size of the records on the brokers' disks in bytes, counted once regardless of the replication factor.
+    #[getter]
+    fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
+        Ok(self.sizes(py)?.0)
+    }
+
+    /// The size of the records that are only in the object store in bytes. Apache Kafka does not report it, so it is 0.
+    #[getter]
+    fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
+        self.sizes(py)?.1.ok_or_else(no_remote_size)
+    }
+
+    /// Return the offset of the first available record, for each partition in order.
+    fn earliest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
+        self.offsets(py, EARLIEST)
+    }
+
+    /// Return the offset after the last record, for each partition in order.
+    fn latest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
+        self.offsets(py, LATEST)
+    }
+
+    /// Count the records over time, from the first record to the newest.
+    ///
+    /// Brokers answer from their time indexes, without reading a record, so each offset counts: also markers of
+    /// transactions, aborted records, and records that compaction removed.
+    ///
+    /// Parameters
+    /// ----------
+    /// buckets : int, default 24
+    ///     The number of equal spans of time, from 1 to 1000.
+    ///
+    /// Returns
+    /// -------
+    /// list of TimeSpan
+    ///     Empty if there are no records.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster() as cluster:
+    /// ...     topic = cluster.create_topic("flights")
+    /// ...     with cluster.producer() as producer:
+    /// ...         for hour in (0, 0, 1, 3, 3, 3):
+    /// ...             _ = producer.send("flights", "v", timestamp=f"2013-01-01T0{hour}:00")
+    /// ...     [span.records for span in topic.records_over_time(4)]
+    /// [2, 1, 0, 3]
+    #[pyo3(signature = (buckets=24))]
+    fn records_over_time<'py>(&self, py: Python<'py>, buckets: usize) -> PyResult<Bound<'py, PyList>> {
+        if !(1..=1000).contains(&buckets) {
+            return Err(PyValueError::new_err(format!("buckets is {buckets}: it must be 1 to 1000")));
+        }
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            admin.records_over_time(&partitions(&view), buckets).await
+        };
+        let spans = runtime::wait(py, asking)?.map_err(errors::client)?.into_iter().map(|span| {
+            let moment = |timestamp| convert::datetime(py, timestamp);
+            names::types::TimeSpan.call(py, (moment(span.start)?, moment(span.end)?, span.records))
+        });
+        PyList::new(py, spans.collect::<PyResult<Vec<_>>>()?)
+    }
+
+    /// Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
+    ///
+    /// Within a partition, rows are in the order of their offsets. Without a `group_id`, the stream also reads
+    /// partitions that are added to the topic, from their first record, once the metadata has them
+    /// (`metadata_max_age_ms`).
+    ///
+    /// Parameters
+    /// ----------
+    /// start : like `start` in `scan`, default "latest"
+    ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
+    ///     or after it, and all that follow.
+    /// partitions, columns, headers, key_format, value_format, schema, binary, errors, isolation_level, tombstones, strict
+    ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
+    ///     in an empty topic, from the first batch.
+    /// batch_rows : int, default 65536
+    ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
+    /// max_wait : float, str or timedelta, default 1.0
+    ///     The longest wait after the first record of a batch, in seconds; 0 returns what is available.
+    /// group_id : str, optional
+    ///     Makes the stream a member of this group, which assigns the partitions. It starts at the committed offsets,
+    ///     and at `start` if there are none.
+    /// commit : bool, default True
+    ///     Whether to commit the offsets of a batch when the next batch is requested, so that after a failure a record
+    ///     is read again rather than lost. Otherwise only `Stream.commit` and `Transaction.send_offsets` commit.
+    /// on_assign, on_revoke, on_lost : callable, optional
+    ///     Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
+    ///     them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
+    ///     by default, they belong to another member already.
+    /// key, value, isolation : str, optional
+    ///     Other names for `key_format`, `value_format` and `isolation_level`.
+    ///
+    /// Raises
+    /// ------
+    /// UnknownTopicOrPartitionError
+    ///     If the topic does not exist, or is deleted while it is followed.
+    /// OffsetOutOfRangeError
+    ///     If retention removed records before they were read, and there is no group. A member of a group continues
+    ///     with the first available record.
+    /// ValueError
+    ///     If an argument is invalid.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster() as cluster, cluster.producer() as producer:
+    /// ...     topic = cluster.create_topic("flights")
+    /// ...     with topic.stream(key_format="text", columns=["offset", "key"], max_wait=0) as stream:
+    /// ...         for carrier in ("UA", "AA"):
+    /// ...             _ = producer.send("flights", key=carrier).result()
+    /// ...             print(next(stream).to_pylist())
+    /// [{'offset': 0, 'key': 'UA'}]
+    /// [{'offset': 1, 'key': 'AA'}]
+    #[pyo3(
+        signature = (
+            start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
+            binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation_level=None,
+            tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None, key=None, value=None, isolation=None
+        ),
+        text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
+            value_format='binary', schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, \
+            commit=True, isolation_level='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, \
+            on_lost=None, key=None, value=None, isolation=None)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn stream<'py>(
+        &self,
+        py: Python<'py>,
+        start: Option<&Bound<'py, PyAny>>,
+        #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
+        columns: Option<&Bound<'py, PyAny>>,
+        headers: bool,
+        key_format: Option<&str>,
+        value_format: Option<&str>,
+        schema: Option<&Bound<'py, PyAny>>,
+        binary: &str,
+        errors: &str,
+        batch_rows: Option<usize>,
+        #[pyo3(from_py_with = arg::max_wait)] max_wait: Option<f64>,
+        group_id: Option<&str>,
+        commit: bool,
+        isolation_level: Option<&str>,
+        tombstones: Option<String>,
+        strict: bool,
+        on_assign: Option<Bound<'py, PyAny>>,
+        on_revoke: Option<Bound<'py, PyAny>>,
+        on_lost: Option<Bound<'py, PyAny>>,
+        key: Option<&str>,
+        value: Option<&str>,
+        isolation: Option<&str>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let (end, limit, follows) = (None, None, true);
+        let given = ScanArguments {
+            start,
+            end,
+            partitions,
+            columns,
+            key: either!(key_format, key)?.unwrap_or("binary"),
+            value: either!(value_format, value)?.unwrap_or("binary"),
+            schema,
+            binary,
+            errors,
+            batch_rows,
+            limit,
+            isolation: either!(isolation_level, isolation)?.unwrap_or("read_committed"),
+            headers,
+            read_to_end: false,
+            tombstones,
+            strict,
+            follows,
+        };
+        let callbacks = [on_assign, on_revoke, on_lost];
+        stream::make(py, source, name, given, Following { max_wait, group_id, commit, callbacks })
+    }
+
+    /// Describe the topic's partitions, their replicas and the progress of each.
+    ///
+    /// The lag of a replica is the distance between its log end and the leader's. It is `None` if the replica's broker
+    /// does not answer within two seconds, because it is down or hangs.
+    ///
+    /// Returns
+    /// -------
+    /// TopicStatus
+    ///     Its repr is a table.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster(brokers=3) as cluster:
+    /// ...     topic = cluster.create_topic("flights", replication_factor=3)
+    /// ...     with cluster.producer(acks="all") as producer:
+    /// ...         _ = producer.send("flights", "v").result()
+    /// ...     [partition] = topic.describe().partitions
+    /// ...     print(sorted(partition.isr), partition.latest_offset, sorted(partition.lag.items()))
+    /// [0, 1, 2] 1 [(0, 0), (1, 0), (2, 0)]
+    fn describe<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let reach = admin.reach(&view).await;
+            Ok((view, reach))
+        };
+        let (view, reach) = runtime::wait(py, asking)?.map_err(errors::client)?;
+        let partitions = view.partitions.iter().zip(reach).enumerate().map(|(index, (partition, reach))| {
+            let log_ends = PyDict::new(py);
+            for node in &partition.replicas {
+                log_ends.set_item(node, reach.log_ends.get(node))?;
+            }
+            let epoch = types::epoch(partition.leader_epoch);
+            let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
+            let fields =
+                (index, partition.leader, epoch, replicas, isr, offline, reach.earliest, reach.latest, log_ends);
+            names::types::PartitionStatus.call(py, fields)
+        });
+        let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
+        let id = (!view.id.is_zero()).then(|| view.id.to_string());
+        names::types::TopicStatus.call(py, (&*view.name, id, view.internal, partitions))
+    }
+
+    /// Return the topic's configs: a dict from Kafka's name to a `ConfigEntry`.
+    fn configs<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let resource = [Resource::Topic(name.to_owned())];
+        let asking = async { only(admin.describe_configs(&resource, false).await) };
+        described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
+    }
+
+    /// Delete the topic with all its records.
+    fn delete(&self, py: Python<'_>) -> PyResult<()> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        runtime::wait(py, async { only(admin.delete_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
+        let (source, name) = self.parts()?;
+        reduced(py, source, "topic", Some(name))
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let (source, name) = self.parts()?;
+        let summary = match source.admin() {
+            Err(_) => "its cluster is closed".to_owned(),
+            Ok(admin) => match runtime::wait_for(py, summary(admin, name), Some(PATIENCE))? {
+                Some(Ok(summary)) => summary,
+                Some(Err(error)) => error.to_string(),
+                None => format!("no answer within {} s", PATIENCE.as_secs()),
+            },
+        };
+        Ok(format!("Topic '{name}': {summary}"))
+    }
+}

@@ -1,0 +1,95 @@
+//! The Python bindings: the extension module `strandline._strandline`.
+//!
+//! They convert values, release the GIL and call the Rust API. They hold no logic that a Rust user would miss. Each
+//! file binds one concept (the producer, the consumer, the cluster ...), and the module below lists everything that
+//! Python sees. `python/strandline/_strandline.pyi` declares the types, and a test checks that the two agree.
+//!
+//! The bindings are seven crates, so that only those which each record passes need to be optimized. Each uses only those
+//! above it in this table.
+//!
+//! | crate | what is in it |
+//! |---|---|
+//! | `python-names` | each name in the Python package that the bindings use |
+//! | `python-json` | Python's objects as JSON, and back |
+//! | `python-runtime` | tokio, waiting, Ctrl-C, fork and exit; awaitables; conversions of arguments, results and errors |
+//! | `python-source` | what all clients of one cluster share: address, settings, clock, and the brokers if they run here |
+//! | `python-scan` | scans and streams, `open_log`, Arrow data from and for Python |
+//! | `python-records` | producers, consumers and queues |
+//! | this one | in `clients`: `Client`, admin, topic, console; in `cluster`: `Cluster`, its brokers, faults, forks and snapshots |
+
+mod arguments;
+mod clients;
+mod cluster;
+
+use std::ffi::OsString;
+use std::io::Write;
+
+use pyo3::prelude::*;
+
+/// The contents of `strandline._strandline`.
+#[pymodule]
+mod _strandline {
+    use pyo3::prelude::*;
+
+    #[pymodule_export]
+    use super::arguments::Convert;
+    #[pymodule_export]
+    use super::clients::admin::{Admin, AsyncAdmin};
+    #[pymodule_export]
+    use super::clients::client::{Client, connect};
+    #[pymodule_export]
+    use super::clients::console::Console;
+    #[pymodule_export]
+    use super::clients::topic::Topic;
+    #[pymodule_export]
+    use super::cluster::Cluster;
+    #[pymodule_export]
+    use super::cluster::broker::{Broker, Network};
+    #[pymodule_export]
+    use super::cluster::clock::Clock;
+    #[pymodule_export]
+    use super::cluster::disk::Disk;
+    #[pymodule_export]
+    use super::cluster::request_fault::RequestFault;
+    #[pymodule_export]
+    use super::main;
+    #[pymodule_export]
+    use strandline_python_json::_json_texts;
+    #[pymodule_export]
+    use strandline_python_names::_called_names;
+    #[pymodule_export]
+    use strandline_python_runtime::errors::_error_table;
+    #[pymodule_export]
+    use strandline_python_runtime::{_after_fork, _at_exit};
+    #[pymodule_export]
+    use strandline_python_scan::batches::{NativeBatch, NativeBatches};
+    #[pymodule_export]
+    use strandline_python_scan::data_dir::{DataDir, DataDirTopic, open_log};
+    #[pymodule_export]
+    use strandline_python_scan::join::_join_types;
+    #[pymodule_export]
+    use strandline_python_scan::scan::NativeScan;
+    #[pymodule_export]
+    use strandline_python_scan::stream::NativeStream;
+    #[pymodule_export]
+    use strandline_python_source::_commit_soon;
+
+    #[pymodule_init]
+    fn start(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        strandline_python_runtime::install(module.py(), module)?;
+        strandline_python_records::add_classes(module)?;
+        module.add("__version__", env!("CARGO_PKG_VERSION"))
+    }
+}
+
+/// Runs the command line `argv` (program name first) with the GIL released, and returns its exit code.
+#[pyfunction]
+pub fn main(py: Python<'_>, argv: Vec<OsString>) -> i32 {
+    py.detach(|| {
+        let code = strandline_cli::run(argv);
+        // Rust's exit handler does not run inside an interpreter, so output that is still buffered would be lost. A
+        // closed pipe is the reader's choice.
+        let _ = std::io::stdout().flush();
+        code
+    })
+}

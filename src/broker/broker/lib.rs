@@ -1,0 +1,311 @@
+//! One broker: it connects the other crates of its group, and answers each API.
+//!
+//! [`Broker::open`] creates a [`Broker`] from a data dir. Once it has its address, it accepts request frames
+//! ([`Broker::handle`]) until its shutdown begins. It does not depend on sockets. A broker consists of these parts, each
+//! in the file of its name. Handlers, coordinators and background jobs get the parts that they use, not the broker:
+//!
+//! | part | what it does | where |
+//! |---|---|---|
+//! | [`Node`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
+//! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
+//! | `Partitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
+//! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
+//! | [`StoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
+//! | `FetchSessions`, `FollowerSessions` | answer the fetch requests of consumers and followers | `fetching/` |
+//! | `Groups`, `Transactions`, `ShareStates` | run the state machines over internal topics | `coordinators/` |
+//! | `SharePartitions` | deliver records to the members of share groups | `shares/` |
+//! | `Access` | decides what clients may do, and how much | `access/` |
+//! | `ToController`, `OtherBrokers` | send requests to the active controller and to other brokers | `peers/` |
+//! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
+//! | [`TableService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
+//! | `Lifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
+//! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
+//!
+//! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
+//! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
+//! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
+//! returns the state of all this as numbers, `disk` decides what happens if the disk fails, and `request_faults`,
+//! `request_log`, `releases` and `end_session` are for tests of clients.
+
+mod access;
+mod active_controller;
+mod connection;
+#[doc(hidden)]
+pub mod coordinators;
+mod cut;
+mod disk;
+mod end_session;
+mod fetching;
+#[doc(hidden)]
+pub mod handlers;
+mod lifecycle;
+mod metadata;
+mod metrics;
+mod node;
+mod partitions;
+mod peers;
+mod publisher;
+mod refused_batches;
+mod releases;
+mod remote_store;
+mod request_faults;
+mod request_log;
+pub mod schemas;
+mod shares;
+mod start;
+mod store_checkpoint;
+mod tables;
+mod telemetry;
+#[doc(hidden)]
+pub mod tiered;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use strandline_common::principal::Principal;
+use strandline_controller::Controller;
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+use strandline_replica::Partition;
+use strandline_security::listener::Logins;
+use strandline_security::session::Session;
+use strandline_security::{SetupError, nodes};
+
+use access::Access;
+use active_controller::ActiveController;
+use coordinators::Coordinators;
+use disk::DiskFailures;
+use fetching::fetch_session::FetchSessions;
+use fetching::follower_sessions::FollowerSessions;
+use lifecycle::Lifecycle;
+use metadata::ClusterMetadata;
+use metrics::Lags;
+use partitions::Partitions;
+use peers::other_brokers::OtherBrokers;
+use peers::to_controller::{LocalController, ToController};
+use schemas::SchemaRegistry;
+use shares::SharePartitions;
+use telemetry::Telemetry;
+
+pub use connection::{Connection, Identity, Reply, ReplyFuture};
+pub use coordinators::settling::{
+    AsOf, GroupPositions, SettleError, Settled, Unsettled, expiring_groups, settle, write_positions,
+};
+pub use cut::{BrokerCut, CopiedPartition, is_copied};
+pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
+pub use node::Node;
+pub use releases::{AdvertisedRelease, Release};
+pub use request_faults::{FaultEffect, Interruption, RequestFault, RequestFaults, Selection};
+pub use request_log::{LoggedRequest, RequestLog, RequestPart};
+pub use start::{BrokerOptions, OpenError, has_started_before};
+pub use store_checkpoint::StoreCheckpoint;
+pub use strandline_config::listener::Role as Listener;
+pub use tables::{BrokerHandle, TableProvider, TableService};
+pub use tiered::is_tiered;
+
+/// Returns the APIs that a broker serves to clients, and so advertises.
+pub fn served_apis() -> impl Iterator<Item = ApiKey> {
+    ApiKey::ALL.iter().copied().filter(|key| !key.is_internal())
+}
+
+/// One broker.
+#[derive(Debug)]
+pub struct Broker {
+    node: Arc<Node>,
+    metadata: Arc<ClusterMetadata>,
+    partitions: Arc<Partitions>,
+    coordinators: Coordinators,
+    shares: Arc<SharePartitions>,
+    access: Arc<Access>,
+    to_controller: Arc<ToController>,
+    other_brokers: Arc<OtherBrokers>,
+    schemas: Arc<SchemaRegistry>,
+    tables: Option<Arc<dyn TableService>>,
+    lifecycle: Arc<Lifecycle>,
+    active_controller: Arc<ActiveController>,
+    fetch_sessions: FetchSessions,
+    follower_sessions: FollowerSessions,
+    /// How far groups were behind when the metrics were last read.
+    lags: tokio::sync::Mutex<Arc<Lags>>,
+    disk_failures: DiskFailures,
+    request_faults: RequestFaults,
+    request_log: RequestLog,
+    release: AdvertisedRelease,
+    telemetry: Arc<Telemetry>,
+    connections: AtomicU64,
+}
+
+impl Broker {
+    /// Registers a new connection.
+    pub fn connect(&self, peer: SocketAddr, listener: Listener, listener_name: Str) -> Arc<Connection> {
+        self.open_connection(peer, listener, listener_name, None, false)
+    }
+
+    /// Registers a new connection of a client that has a certificate, or must log in.
+    pub fn connect_as(
+        &self,
+        identity: Identity,
+        peer: SocketAddr,
+        listener: Listener,
+        listener_name: Str,
+    ) -> Arc<Connection> {
+        let login = identity.logins.map(Session::new);
+        let connection = self.open_connection(peer, listener, listener_name, login, false);
+        // With a login, the login says who the client is.
+        if let Some(user) = identity.user.filter(|_| connection.login.is_none()) {
+            connection.authenticate(Principal::user(user));
+        }
+        connection
+    }
+
+    fn open_connection(
+        &self,
+        peer: SocketAddr,
+        listener: Listener,
+        listener_name: Str,
+        login: Option<Session>,
+        is_own: bool,
+    ) -> Arc<Connection> {
+        let id = self.connections.fetch_add(1, Ordering::Relaxed);
+        let since = self.node.socket_clock.monotonic();
+        // A forwarded request comes from no listener.
+        let counters = self.node.metrics.counters().filter(|_| !listener_name.is_empty());
+        let counted = counters.map(|counters| counters.connections.open(&listener_name));
+        Arc::new(Connection {
+            id,
+            peer,
+            listener,
+            listener_name,
+            login,
+            since,
+            principal: RwLock::default(),
+            is_delegated: AtomicBool::new(false),
+            is_own,
+            software: OnceLock::new(),
+            broker: AtomicI32::new(-1),
+            waited: AtomicU64::new(0),
+            _counted: counted,
+            turn: tokio::sync::Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
+            was_held: AtomicBool::new(false),
+            held: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Returns a connection for requests that this broker sends to itself.
+    fn connect_self(&self) -> Arc<Connection> {
+        let peer = SocketAddr::from(([127, 0, 0, 1], 0));
+        self.open_connection(peer, Listener::Controller, Str::default(), None, true)
+    }
+
+    /// Handles one request.
+    pub fn handle(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+        self.begin(connection, frame, Duration::ZERO)
+    }
+
+    /// Handles a request that waited for earlier ones since it arrived, by the socket clock.
+    pub fn handle_late(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, arrived: Duration) -> ReplyFuture {
+        let now = self.node.metrics.counters().map(|_| self.node.socket_clock.monotonic());
+        self.begin(connection, frame, now.unwrap_or_default().saturating_sub(arrived))
+    }
+
+    fn begin(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, waited: Duration) -> ReplyFuture {
+        connection.waited.store(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        if let Some(login) = &connection.login
+            && let Some(reply) = self.access.before_login(login, connection, &frame)
+        {
+            return reply;
+        }
+        handlers::handle(self, connection, frame)
+    }
+
+    /// Returns this node: its identity, configs and clocks.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns the controller, which has the cluster's metadata.
+    pub fn controller(&self) -> &Controller {
+        &self.metadata.controller
+    }
+
+    /// Waits until this broker has carried out all changes in its current metadata: its partitions answer accordingly.
+    pub async fn published(&self) {
+        self.metadata.published().await;
+    }
+
+    /// Returns how many bytes of deleted segments are still in use, by tables that were read from them, or briefly by a
+    /// response that is being sent. The disk space is free when those are dropped.
+    pub fn held_bytes(&self) -> u64 {
+        self.partitions.held_bytes()
+    }
+
+    /// Checks that the certificates and keys for connections to other brokers could be read.
+    ///
+    /// # Errors
+    /// A sentence with the config key.
+    pub fn check_certificates(&self) -> Result<(), SetupError> {
+        nodes::check(&self.other_brokers.connector().security)
+    }
+
+    /// Returns the principal of an HTTP request by its `Authorization`; `None` if the login is refused.
+    pub async fn log_in_over_http(&self, logins: &Arc<Logins>, header: &str) -> Option<Principal> {
+        self.access.log_in_over_http(logins, header).await
+    }
+
+    /// Returns the schema registry of the cluster.
+    pub fn schemas(&self) -> &Arc<SchemaRegistry> {
+        &self.schemas
+    }
+
+    /// Returns the service that writes Iceberg tables, if the broker was started with one.
+    pub fn tables(&self) -> Option<&dyn TableService> {
+        self.tables.as_deref()
+    }
+
+    /// Returns the injected errors, for tests.
+    pub fn request_faults(&self) -> &RequestFaults {
+        &self.request_faults
+    }
+
+    /// Returns the list of the requests of clients, for tests.
+    pub fn request_log(&self) -> &RequestLog {
+        &self.request_log
+    }
+
+    /// Returns the release of Apache Kafka whose API versions clients get, for tests.
+    pub fn advertised_release(&self) -> &AdvertisedRelease {
+        &self.release
+    }
+
+    /// Returns the partition `index` of `topic`, of which this broker has a replica, and opens it if needed.
+    ///
+    /// # Errors
+    /// UNKNOWN_TOPIC_OR_PARTITION if there is no such partition, NOT_LEADER_OR_FOLLOWER if this broker has no replica
+    /// of it, or KAFKA_STORAGE_ERROR if its log cannot be opened.
+    pub async fn open_partition(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+        self.partitions.find(topic, index).await
+    }
+
+    /// Returns the rules for clients.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Handles the end of a connection. If it was a broker's, the broker may be gone.
+    pub fn disconnected(&self, connection: &Connection) {
+        self.active_controller.disconnected(connection);
+        self.telemetry.disconnected(connection.id);
+        self.shares.disconnected(connection.id);
+    }
+}
+
+impl LocalController for Weak<Broker> {
+    fn answer(&self, frame: Bytes) -> Option<ReplyFuture> {
+        let broker = self.upgrade()?;
+        Some(handlers::answer_here(&broker, &broker.connect_self(), frame))
+    }
+}

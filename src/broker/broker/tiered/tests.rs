@@ -1,0 +1,420 @@
+//! A broker with disks in memory, and a store that fails on purpose.
+
+mod slow;
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use object_store::ObjectStore;
+use object_store::memory::InMemory;
+use strandline_common::clock::{Clock, ManualClock, SystemClock};
+use strandline_common::transport::Tcp;
+use strandline_config::Values;
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::strict::StrictFs;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
+use strandline_store::Store;
+use strandline_store::faulty::{Fate, FaultyStore};
+
+use super::Direction;
+use crate::{Broker, BrokerOptions, Listener, Reply};
+
+const NOW: i64 = 1_700_000_000_000;
+/// The property of a broker in tests that wait until it gives up on the store.
+const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
+
+/// A broker whose disk and store outlive it.
+struct World {
+    fs: MemoryFs,
+    clock: Arc<ManualClock>,
+    objects: Arc<InMemory>,
+    store: FaultyStore,
+    /// `None` while it restarts.
+    broker: Option<Arc<Broker>>,
+    /// The next offset.
+    next: i64,
+    properties: &'static [(&'static str, &'static str)],
+}
+
+impl World {
+    async fn new() -> World {
+        World::with(&[]).await
+    }
+
+    /// Starts a broker with these properties besides the usual ones.
+    async fn with(properties: &'static [(&'static str, &'static str)]) -> World {
+        let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
+        let store = FaultyStore::over(objects.clone());
+        let broker = Some(open(&fs, &clock, &store, properties).await);
+        let world = World { fs, clock, objects, store, broker, next: 0, properties };
+        world.create("flights").await;
+        world
+    }
+
+    fn broker(&self) -> &Arc<Broker> {
+        self.broker.as_ref().unwrap()
+    }
+
+    async fn create(&self, topic: &str) {
+        let configs = [
+            ("remote.storage.enable", "true"),
+            ("segment.bytes", "1048576"),
+            ("local.retention.bytes", "1"),
+            ("index.interval.bytes", "1"),
+        ];
+        self.create_with(topic, &configs).await;
+    }
+
+    async fn create_with(&self, topic: &str, configs: &[(&str, &str)]) {
+        let config =
+            |&(name, value): &(&str, &str)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) };
+        let topic = CreatableTopic {
+            name: topic.into(),
+            num_partitions: 1,
+            replication_factor: 1,
+            configs: configs.iter().map(config).collect(),
+            ..Default::default()
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
+        assert_eq!(self.call(&request, 7).await.topics[0].error_code, ErrorCode::NONE);
+    }
+
+    async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
+        let connection = self.broker().connect((Ipv4Addr::LOCALHOST, 1).into(), Listener::Client, "PLAINTEXT".into());
+        let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
+        match self.broker().handle(&connection, frame).await {
+            Reply::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
+            other => panic!("{} {version}: {other:?}", R::KEY),
+        }
+    }
+
+    /// Appends records of 300 KB, so that every fourth closes a segment.
+    async fn produce(&mut self, count: usize) {
+        for _ in 0..count {
+            assert_eq!(self.append("flights", NOW + self.next).await, self.next);
+            self.next += 1;
+        }
+    }
+
+    /// Appends one such record, and returns its offset.
+    async fn append(&self, topic: &str, timestamp: i64) -> i64 {
+        let partition = self.broker().open_partition(topic, 0).await.unwrap();
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(timestamp, None, Some(&vec![b'x'; 300_000]), std::iter::empty());
+        partition.append(builder.build().unwrap(), self.clock.now()).unwrap().first_offset
+    }
+
+    /// Lets the broker copy, and delete what is copied.
+    async fn work(&self) {
+        for seconds in [31, 301] {
+            self.clock.advance(Duration::from_secs(seconds));
+            self.clock.settled().await;
+        }
+    }
+
+    async fn restart(&mut self) {
+        self.broker.take().unwrap().kill().await;
+        self.broker = Some(open(&self.fs, &self.clock, &self.store, self.properties).await);
+    }
+
+    async fn fetch(&self, fetch_offset: i64) -> PartitionData {
+        self.fetch_at_most(1 << 20, fetch_offset).await
+    }
+
+    async fn fetch_at_most(&self, partition_max_bytes: i32, fetch_offset: i64) -> PartitionData {
+        let partition = FetchPartition { fetch_offset, partition_max_bytes, ..Default::default() };
+        let topic = FetchTopic { topic: Str::from("flights"), partitions: vec![partition], ..Default::default() };
+        let request = FetchRequest { max_bytes: 1 << 20, topics: vec![topic], ..Default::default() };
+        self.call(&request, 11).await.responses.remove(0).partitions.remove(0)
+    }
+
+    /// Returns the offsets of all records from `from` on, as a consumer reads them.
+    async fn read(&self, from: i64) -> Vec<i64> {
+        let mut offsets = Vec::new();
+        let mut next = from;
+        while next < self.next {
+            let data = self.fetch(next).await;
+            assert_eq!(data.error_code, ErrorCode::NONE, "at offset {next}");
+            let records = data.records.unwrap().0;
+            for batch in batches(&records) {
+                let batch = batch.unwrap();
+                offsets.push(batch.base_offset());
+                next = batch.next_offset();
+            }
+        }
+        offsets
+    }
+
+    /// Returns what ListOffsets finds for this timestamp in each of these topics.
+    async fn list_offsets(&self, topics: &[&str], timestamp: i64, timeout_ms: i32) -> Vec<(ErrorCode, i64)> {
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
+        let topic = |name: &&str| ListOffsetsTopic { name: (*name).into(), partitions: partitions.clone() };
+        let topics = topics.iter().map(topic).collect();
+        let request = ListOffsetsRequest { replica_id: -1, topics, timeout_ms, ..Default::default() };
+        let found = self.call(&request, 10).await.topics.into_iter().flat_map(|topic| topic.partitions);
+        found.map(|found| (found.error_code, found.offset)).collect()
+    }
+
+    async fn names(&self) -> BTreeSet<String> {
+        let found: Vec<_> = self.objects.list(None).try_collect().await.unwrap();
+        found.iter().map(|meta| meta.location.to_string()).collect()
+    }
+
+    /// Returns the names of the segments in the store.
+    async fn segments(&self) -> BTreeSet<String> {
+        self.names().await.into_iter().filter(|name| !name.contains("/state/")).collect()
+    }
+
+    async fn local_start(&self) -> i64 {
+        self.broker().open_partition("flights", 0).await.unwrap().local_log_start_offset()
+    }
+}
+
+async fn open(
+    fs: &MemoryFs,
+    clock: &Arc<ManualClock>,
+    store: &FaultyStore,
+    properties: &[(&str, &str)],
+) -> Arc<Broker> {
+    let given = [
+        ("log.dirs", "/data"),
+        ("offsets.topic.num.partitions", "1"),
+        ("remote.log.storage.system.enable", "true"),
+        ("object.store.url", "memory://"),
+        ("remote.fetch.max.wait.ms", "600000"),
+    ];
+    let url = properties.iter().find(|(name, _)| *name == "object.store.url").map_or("faulty", |(_, url)| *url);
+    let options = BrokerOptions {
+        properties: Arc::new(Values::broker(given.iter().chain(properties).copied()).unwrap().0),
+        clock: clock.clone(),
+        socket_clock: SystemClock::shared(),
+        transport: Tcp::shared(),
+        metrics: Metrics::default(),
+        file_system: StrictFs::as_on_windows(Arc::new(fs.clone())),
+        durable: false,
+        cluster_id: None,
+        controller_listener: None,
+        voters: Vec::new(),
+        tables: None,
+        object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), url)),
+    };
+    let broker = Broker::open(options).await.unwrap();
+    let endpoint = BrokerEndpoint { name: "PLAINTEXT".into(), host: "h".into(), port: 9092, security_protocol: 0 };
+    broker.join(vec![endpoint]).await.unwrap();
+    broker
+}
+
+#[tokio::test]
+async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
+    for lost in [Fate::Refused, Fate::AnswerLost] {
+        for killed_at in 0.. {
+            let mut world = World::new().await;
+            world.produce(11).await;
+            // From this request on, the store does not answer.
+            let requests = Arc::new(AtomicUsize::new(0));
+            let counted = requests.clone();
+            world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
+                now if now < killed_at => Fate::Works,
+                now if now == killed_at => lost,
+                _ => Fate::Refused,
+            });
+            world.work().await;
+            world.restart().await;
+            world.store.set(|_, _| Fate::Works);
+            world.produce(4).await;
+            for _ in 0..3 {
+                world.work().await;
+            }
+            assert!(world.local_start().await >= 12, "killed at request {killed_at}");
+            assert_eq!(world.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
+            let segments = world.segments().await;
+            let offsets = |name: &String| name.rsplit('/').next().unwrap()[..23].to_owned();
+            let ranges: BTreeSet<String> = segments.iter().map(offsets).collect();
+            assert_eq!(ranges.len(), segments.len(), "killed at request {killed_at}, {lost:?}: {segments:?}");
+            if requests.load(Ordering::Relaxed) <= killed_at {
+                assert!(killed_at > 10);
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
+    let mut world = World::with(&[IMPATIENT]).await;
+    world.produce(8).await;
+    world.work().await;
+    assert_eq!(world.local_start().await, 6);
+    world.store.set(|_, _| Fate::Refused);
+    world.produce(16).await;
+    world.work().await;
+    assert_eq!(world.local_start().await, 6, "what is not copied stays here");
+    assert_eq!(world.read(6).await.len(), 18);
+    world.store.set(|_, _| Fate::Hangs);
+    world.restart().await;
+    // The consumer gets nothing, and asks again.
+    let data = world.fetch(0).await;
+    assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
+    assert_eq!(world.read(6).await.len(), 18);
+    world.store.set(|_, _| Fate::Works);
+    world.restart().await;
+    world.work().await;
+    world.work().await;
+    assert!(world.local_start().await >= 21);
+    assert_eq!(world.read(0).await.len(), 24);
+}
+
+#[tokio::test]
+async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
+    for keeps_folder in [false, true] {
+        let mut world = World::new().await;
+        world.produce(8).await;
+        world.work().await;
+        world.broker.take().unwrap().stop(false).await.unwrap();
+        let folder = Path::new("/data/flights-0");
+        for entry in world.fs.list(folder).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
+            world.fs.remove_file(&folder.join(&entry.name)).unwrap();
+        }
+        if !keeps_folder {
+            world.fs.remove_dir_all(folder).unwrap();
+        }
+        world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
+        // The last two records were in the open segment.
+        world.next = 6;
+        world.produce(1).await;
+        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_folder}");
+    }
+}
+
+#[tokio::test]
+async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
+    let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
+    world.produce(20).await;
+    world.work().await;
+    assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
+    // The second request is that of the cache. A third one would fail.
+    let mut fates = [Fate::Hangs, Fate::Works].into_iter();
+    world.store.set(move |_, _| fates.next().unwrap_or(Fate::Refused));
+    assert!(world.fetch(0).await.records.unwrap().is_empty());
+    // The first segment has three records.
+    world.next = 3;
+    for _ in 0..2 {
+        assert_eq!(world.read(0).await, [0, 1, 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
+    for properties in [&[("object.store.url", "file:///store")][..], &[]] {
+        let mut world = World::with(properties).await;
+        world.produce(20).await;
+        world.work().await;
+        for limit in [i32::MIN, -1, 0, 1, 61, 300_000] {
+            // Also across the end of a segment.
+            for offset in 0..8 {
+                let records = world.fetch_at_most(limit, offset).await.records.unwrap().0;
+                let found: Vec<_> = batches(&records).map(|batch| batch.unwrap().base_offset()).collect();
+                assert_eq!(found, [offset], "limit {limit}, {properties:?}");
+            }
+        }
+        let old = world.broker().partitions.remote_segments.clone().unwrap();
+        let counts = old.traffic().counts();
+        assert_eq!(counts["flights"][Direction::Read as usize].errors, 0, "{properties:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
+    let mut world = World::new().await;
+    world.produce(8).await;
+    world.work().await;
+    assert!(!world.segments().await.is_empty());
+    world.store.set(|_, _| Fate::Refused);
+    let request = DeleteTopicsRequest { topic_names: vec!["flights".into()], timeout_ms: 30_000, ..Default::default() };
+    assert_eq!(world.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
+    world.work().await;
+    world.restart().await;
+    assert!(!world.names().await.is_empty());
+    world.store.set(|_, _| Fate::Works);
+    world.work().await;
+    assert_eq!(world.names().await, BTreeSet::new());
+}
+
+#[tokio::test]
+async fn retention_deletes_in_the_store_and_an_offset_before_it_is_out_of_range() {
+    let mut world = World::new().await;
+    world.produce(20).await;
+    world.work().await;
+    world.clock.advance(Duration::from_secs(8 * 24 * 3600));
+    world.clock.settled().await;
+    world.work().await;
+    world.work().await;
+    assert_eq!(world.segments().await, BTreeSet::new());
+    assert_eq!(world.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
+    world.produce(1).await;
+    assert_eq!(world.read(20).await, [20]);
+}
+
+#[tokio::test]
+async fn a_limit_slows_copies_down() {
+    let mut world = World::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
+    world.produce(8).await;
+    world.clock.advance(Duration::from_secs(31));
+    world.clock.settled().await;
+    assert_eq!(world.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
+    world.clock.advance(Duration::from_secs(10));
+    world.clock.settled().await;
+    assert_eq!(world.segments().await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_limit_slows_reads_down() {
+    let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
+    world.produce(8).await;
+    world.work().await;
+    let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
+    assert!(has_records(0).await);
+    assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only remote records are limited");
+    world.clock.advance(Duration::from_secs(100));
+    assert!(has_records(3).await);
+}
+
+#[tokio::test]
+async fn the_largest_timestamp_may_be_in_the_store() {
+    let mut world = World::new().await;
+    world.produce(4).await;
+    world.next = world.append("flights", NOW + 1_000).await + 1;
+    world.produce(6).await;
+    world.work().await;
+    assert!(world.local_start().await > 4);
+    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
+    let newest = world.append("flights", NOW + 1_001).await;
+    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
+}
+
+#[tokio::test]
+async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
+    let mut world = World::new().await;
+    let partition = world.broker().open_partition("flights", 0).await.unwrap();
+    let synced = |stored_end| {
+        let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
+        local.segments.iter().filter(|segment| segment.is_closed).count()
+    };
+    world.produce(8).await;
+    assert_eq!(synced(None), 2);
+    world.produce(3).await;
+    assert_eq!([synced(None), synced(Some(3)), synced(Some(6))], [2, 2, 3]);
+}

@@ -1,0 +1,220 @@
+//! Converts the records after a table's offsets to data files, on a thread that may block.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Int32Type, Int64Type};
+use arrow_array::{ArrayRef, RecordBatch, StringArray, UInt32Array};
+use arrow_select::take::take;
+use strandline_codecs::catalog::ValueSchemas;
+use strandline_common::ids::Offset;
+use strandline_common::shutdown::Shutdown;
+use strandline_iceberg::Written;
+use strandline_iceberg::data::DataWriter;
+use strandline_iceberg::fields::FieldColumns;
+use strandline_iceberg::manifest::DataFile;
+use strandline_iceberg::metadata::Partitioning;
+use strandline_iceberg::schema::Schema;
+use strandline_scan::ScanError;
+use strandline_scan::scan::{Position, Scan, ScanOptions};
+use strandline_scan::schema::{Binary, Column, Shape};
+use tokio::runtime::Handle;
+
+use super::folder::{Folder, Result, TableError};
+use super::source::Readable;
+use super::values::{Bad, Writing};
+
+/// The size from which on a data file is full.
+pub(super) const FULL: usize = 64 << 20;
+/// The size of the data files from which on a commit takes no more records.
+const COMMIT: i64 = 512 << 20;
+
+/// What the columns of a table show of the records' values.
+#[derive(Debug, Clone)]
+pub(super) enum Values {
+    /// The bytes.
+    Bytes,
+    /// The fields of JSON objects.
+    Json,
+    /// The fields of values with schemas.
+    WithSchemas(Arc<ValueSchemas>),
+}
+
+/// The columns of a table while records are added.
+#[derive(Debug, Clone)]
+pub(super) struct Columns {
+    pub(super) schema: Schema,
+    pub(super) ids: i32,
+    pub(super) fields: FieldColumns,
+}
+
+/// Runs the uploads of the thread until a signal is sent. The store may not respond for minutes.
+pub(super) struct Uploads {
+    pub(super) runtime: Handle,
+    pub(super) stop: Shutdown,
+}
+
+impl Uploads {
+    fn run(&self, upload: impl Future<Output = Result<()>>) -> Result<()> {
+        self.runtime.block_on(self.stop.unless_begun(upload)).ok_or(TableError::Stopping)?
+    }
+}
+
+/// The data files of one table in a commit.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) columns: Columns,
+    pub(super) files: Vec<DataFile>,
+    folder: Folder,
+    name: String,
+    by: Partitioning,
+    /// The writer, with the columns of its files.
+    writer: Option<(Schema, DataWriter)>,
+}
+
+impl Files {
+    /// Creates none yet; the names of the files will begin with `name`.
+    pub(super) fn new(folder: Folder, name: String, columns: Columns, by: Partitioning) -> Files {
+        Files { columns, files: Vec::new(), folder, name, by, writer: None }
+    }
+
+    /// Returns the id of the column of a record's own part.
+    pub(super) fn own(&self, name: &str) -> Option<i32> {
+        self.columns.schema.fields.iter().find(|field| field.name == name).map(|field| field.id)
+    }
+
+    /// Writes rows, whose columns are given by their ids.
+    pub(super) fn write(&mut self, columns: Vec<(i32, ArrayRef)>, uploads: &Uploads) -> Result<()> {
+        let rows = columns.first().map_or(0, |(_, column)| column.len());
+        if self.writer.as_ref().is_some_and(|(schema, _)| *schema != self.columns.schema) {
+            // The files so far have the columns so far.
+            self.finish(uploads)?;
+        }
+        let (Columns { schema, fields, .. }, by) = (&self.columns, self.by);
+        let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.notes.sources.clone());
+        let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
+        writer.write(&BTreeMap::from_iter(columns), rows)?;
+        let done = writer.take_done();
+        self.upload(done, uploads)
+    }
+
+    /// Completes all files.
+    fn finish(&mut self, uploads: &Uploads) -> Result<()> {
+        let done = self.writer.take().map(|(_, writer)| writer.finish()).transpose()?;
+        self.upload(done.unwrap_or_default(), uploads)
+    }
+
+    fn upload(&mut self, files: Vec<Written>, uploads: &Uploads) -> Result<()> {
+        for Written { bytes, mut file } in files {
+            let name = format!("data/{}-{}.parquet", self.name, self.files.len());
+            file.path = self.folder.url_of(&name);
+            uploads.run(self.folder.put(&name, bytes))?;
+            self.files.push(file);
+        }
+        Ok(())
+    }
+
+    fn bytes(&self) -> i64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+}
+
+/// Converts records; see the module.
+pub(super) struct Filling {
+    pub(super) values: Values,
+    /// The table of the topic, and that of the records that cannot be read, with the next offset of each partition.
+    pub(super) table: Files,
+    pub(super) bad: Option<(Files, BTreeMap<i32, Offset>)>,
+    pub(super) uploads: Uploads,
+}
+
+/// The files of a commit.
+#[derive(Debug)]
+pub(super) struct Filled {
+    pub(super) table: Files,
+    pub(super) bad: Option<Files>,
+    /// The next offset of each partition.
+    pub(super) offsets: BTreeMap<i32, Offset>,
+    /// Whether there are more records.
+    pub(super) is_full: bool,
+}
+
+impl Filling {
+    /// Converts the records of these partitions until the commit is large enough.
+    pub(super) fn fill(mut self, partitions: Vec<Readable>) -> Result<Filled> {
+        let mut offsets = BTreeMap::new();
+        let mut is_full = false;
+        for partition in partitions {
+            if is_full {
+                break;
+            }
+            let (next, last) = self.fill_from(&partition)?;
+            offsets.insert(partition.range.partition, next);
+            is_full = !last;
+        }
+        self.table.finish(&self.uploads)?;
+        let mut bad = self.bad.map(|(files, _)| files);
+        if let Some(bad) = &mut bad {
+            bad.finish(&self.uploads)?;
+        }
+        Ok(Filled { table: self.table, bad, offsets, is_full })
+    }
+
+    /// Converts the records of a partition. Returns the offset after the last one, and whether these were all.
+    fn fill_from(&mut self, partition: &Readable) -> Result<(Offset, bool)> {
+        let range = partition.range;
+        let options = ScanOptions {
+            start: Position::Offset(range.start),
+            end: Position::Offset(range.end),
+            partitions: Some(vec![range.partition]),
+            shape: Shape { binary: Binary::Small, ..Shape::default() },
+            ..ScanOptions::default()
+        };
+        if let Values::WithSchemas(schemas) = &self.values {
+            schemas.set_topic(partition.source.topic());
+        }
+        let mut reader = Scan::new(partition.source.clone(), options)?.reader();
+        while let Some(batch) = reader.next_batch()? {
+            if self.uploads.stop.has_begun() {
+                return Err(TableError::Stopping);
+            }
+            let bad = Writing { files: &mut self.table, uploads: &self.uploads, batch: &batch }.write(&self.values)?;
+            self.set_aside(&batch, bad)?;
+            if let Some(last) = last_offset(&batch).filter(|_| self.table.bytes() >= COMMIT) {
+                return Ok((last + 1, false));
+            }
+        }
+        Ok((range.end, true))
+    }
+
+    /// Writes rows to the table of records that cannot be read.
+    fn set_aside(&mut self, batch: &RecordBatch, mut bad: Bad) -> Result<()> {
+        let Some((files, next)) = &mut self.bad else { return Ok(()) };
+        let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
+        else {
+            return Ok(());
+        };
+        // An earlier attempt may have added some of them already.
+        let (partitions, offsets) = (partitions.as_primitive::<Int32Type>(), offsets.as_primitive::<Int64Type>());
+        let is_new = |row: usize| next.get(&partitions.value(row)).is_none_or(|next| offsets.value(row) >= *next);
+        bad.retain(|(row, _)| is_new(*row as usize));
+        if bad.is_empty() {
+            return Ok(());
+        }
+        let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
+        let (rows, reasons) = (UInt32Array::from(rows), Arc::new(StringArray::from(reasons)) as ArrayRef);
+        let mut columns = Vec::from_iter(files.own(Column::Error.name()).map(|id| (id, reasons)));
+        for name in Column::ALL.map(|column| column.name()) {
+            if let (Some(id), Some(column)) = (files.own(name), batch.column_by_name(name)) {
+                columns.push((id, take(column, &rows, None).map_err(ScanError::from)?));
+            }
+        }
+        files.write(columns, &self.uploads)
+    }
+}
+
+/// Returns the offset of the last row.
+fn last_offset(batch: &RecordBatch) -> Option<Offset> {
+    batch.column_by_name(Column::Offset.name())?.as_primitive::<Int64Type>().values().last().copied()
+}

@@ -1,0 +1,247 @@
+//! The folder of one table in the object store.
+//!
+//! ```text
+//! tables/<cluster id>/<topic>-<topic id>/metadata/v7.metadata.json       the table after its seventh commit
+//!                                        metadata/version-hint.text      7, or a little less: for readers without a catalog
+//!                                        metadata/<commit>-list.avro     the manifests of a snapshot
+//!                                        metadata/<commit>-files.avro    a manifest
+//!                                        data/<commit>-<number>.parquet
+//! ```
+//! A fork or a restored cluster has another cluster id, and so tables of its own.
+//!
+//! Only "create if absent" is needed of a store: the broker that creates the next `v<number>.metadata.json` has committed. A
+//! `<commit>` is the number of that file, and a random number, because several brokers may try at the same time.
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
+use strandline_iceberg::IcebergError;
+use strandline_iceberg::metadata::TableMetadata;
+use strandline_store::{Store, TABLES, tables_folder};
+
+/// The size from which on an object is uploaded in parts, because a request may take 30 s in all.
+const PART: usize = 8 << 20;
+/// How many parts are uploaded at a time.
+const PARTS: usize = 4;
+/// The object with the number of the newest metadata.
+const HINT: &str = "metadata/version-hint.text";
+
+/// Why a table cannot be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TableError {
+    /// The store has failed. If it was asked to commit, it may have done so.
+    #[error("the object store has failed: {0}")]
+    Store(#[from] object_store::Error),
+    /// The store is not known to be the right one.
+    #[error(transparent)]
+    Unconfirmed(#[from] strandline_tiered::StoreError),
+    /// The table's files cannot be used.
+    #[error(transparent)]
+    Iceberg(#[from] IcebergError),
+    /// The topic cannot be read.
+    #[error(transparent)]
+    Scan(#[from] strandline_scan::ScanError),
+    /// A partition has no leader, or cannot be opened.
+    #[error("partition {0} cannot be read: {1}")]
+    Partition(i32, &'static str),
+    /// Another broker has committed since the table was read.
+    #[error("another broker has changed the table")]
+    Conflict,
+    /// The broker stops.
+    #[error("the broker is stopping")]
+    Stopping,
+}
+
+pub(super) type Result<T> = std::result::Result<T, TableError>;
+
+/// The folder; see the module.
+#[derive(Debug, Clone)]
+pub(super) struct Folder {
+    store: Store,
+    root: Path,
+    url: String,
+    /// The name in the store of the folder with the table's versions.
+    versions: String,
+}
+
+/// Returns the name of a metadata file.
+pub(super) fn metadata_name(version: u64) -> String {
+    format!("metadata/v{version}.metadata.json")
+}
+
+/// Returns the beginning of the names of what is written for a commit.
+pub(super) fn commit_prefix(version: u64) -> String {
+    format!("{version:010}-")
+}
+
+/// Returns the name of an object in its table's folder, from its URL or from that name.
+pub(super) fn name_of(url: &str) -> &str {
+    url.rmatch_indices('/').nth(1).map_or(url, |(at, _)| &url[at + 1..])
+}
+
+/// Returns the name that a table's folder has in a store. On a disk it is at most 255 bytes, and keeps the topic's id.
+pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
+    name.get(name.len().saturating_sub(255)..).filter(|_| store.is_folder()).unwrap_or(name)
+}
+
+impl Folder {
+    /// Returns the folder with this name among the tables of a cluster.
+    pub(super) fn of(store: &Store, cluster_id: &str, name: &str) -> Folder {
+        let (cluster, name) = (tables_folder(cluster_id), stored_name(store, name));
+        Folder {
+            store: store.clone(),
+            root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
+            url: format!("{}/{TABLES}/{cluster}/{name}", store.url_in_tables.trim_end_matches('/')),
+            versions: format!("{TABLES}/{cluster}/{name}/metadata"),
+        }
+    }
+
+    /// Returns the folder of an existing table. One whose paths begin with the store's URL as it was given keeps that form.
+    pub(super) fn of_existing(self, table: &TableMetadata) -> Folder {
+        let name = self.versions.trim_end_matches("/metadata");
+        let given = format!("{}/{name}", self.store.url.trim_end_matches('/'));
+        if table.location == given { Folder { url: given, ..self } } else { self }
+    }
+
+    /// Returns the name in the store of the folder with the table's versions.
+    pub(super) fn versions(&self) -> &str {
+        &self.versions
+    }
+
+    /// Returns the names of all folders among the tables of a cluster.
+    pub(super) async fn names(store: &Store, cluster_id: &str) -> Result<Vec<String>> {
+        let folder = store.root.clone().join(TABLES).join(tables_folder(cluster_id));
+        let found = store.objects().list_with_delimiter(Some(&folder)).await?;
+        Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
+    }
+
+    /// Returns its URL.
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns the URL of an object in it.
+    pub(super) fn url_of(&self, name: &str) -> String {
+        format!("{}/{name}", self.url)
+    }
+
+    fn path(&self, name: &str) -> Path {
+        name.split('/').fold(self.root.clone(), |path, part| path.join(part))
+    }
+
+    /// Stores an object.
+    pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        let (path, bytes) = (self.path(name), Bytes::from(bytes));
+        if bytes.len() <= PART {
+            self.store.objects().put(&path, bytes.into()).await?;
+            return Ok(());
+        }
+        let mut upload = WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART);
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            if let Err(error) = upload.wait_for_capacity(PARTS).await {
+                // Parts of an unfinished upload are invisible, but are paid for.
+                let _ = upload.abort().await;
+                return Err(error.into());
+            }
+            upload.put(rest.split_to(rest.len().min(PART)));
+        }
+        upload.finish().await?;
+        Ok(())
+    }
+
+    /// Stores an object unless there is one with this name; returns whether it was stored.
+    async fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let payload = PutPayload::from(Bytes::copy_from_slice(bytes));
+        match self.store.objects().put_opts(&self.path(name), payload, PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the content of an object; its name may be a URL.
+    pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
+        Ok(self.store.objects().get(&self.path(name_of(name))).await?.bytes().await?)
+    }
+
+    /// Deletes objects. What cannot be deleted costs only space, so errors are logged.
+    pub(super) async fn delete(&self, names: Vec<String>) {
+        for name in names {
+            match self.store.objects().delete(&self.path(name_of(&name))).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => tracing::warn!(table = self.url, name, %error, "could not delete a file of a table"),
+            }
+        }
+    }
+
+    /// Deletes everything that was written for the commit with this number.
+    pub(super) async fn delete_commit(&self, version: u64) -> Result<()> {
+        let prefix = commit_prefix(version);
+        for part in ["data", "metadata"] {
+            let folder = self.path(part);
+            let from = folder.clone().join(prefix.as_str());
+            let found: Vec<_> = self.store.objects().list_with_offset(Some(&folder), &from).try_collect().await?;
+            let names = found.iter().filter_map(|object| object.location.filename());
+            let own = names.filter(|name| name.starts_with(&prefix)).map(|name| format!("{part}/{name}"));
+            self.delete(own.collect()).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the newest metadata with its version; `None` if there is no table.
+    pub(super) async fn newest(&self) -> Result<Option<(u64, TableMetadata)>> {
+        let version = |path: &Path| {
+            let name = path.filename()?.strip_prefix('v')?.strip_suffix(".metadata.json")?;
+            name.parse::<u64>().ok()
+        };
+        let folder = self.path("metadata");
+        let found: Vec<_> = self.store.objects().list(Some(&folder)).try_collect().await?;
+        let Some(newest) = found.iter().filter_map(|object| version(&object.location)).max() else { return Ok(None) };
+        let bytes = self.get(&metadata_name(newest)).await?;
+        Ok(Some((newest, TableMetadata::parse(&bytes)?)))
+    }
+
+    /// Makes `metadata` the table's version `version`.
+    ///
+    /// # Errors
+    /// [`TableError::Conflict`] if there is such a version already. After [`TableError::Store`] it may be committed. That is
+    /// also the error if the store lacks the version before it, because its volume is gone.
+    pub(super) async fn commit(&self, version: u64, metadata: &TableMetadata) -> Result<()> {
+        let (name, bytes) = (metadata_name(version), metadata.to_bytes());
+        if version > 1 {
+            self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
+        }
+        // The answer to an earlier attempt may have been lost.
+        if !self.create(&name, &bytes).await? && self.get(&name).await? != bytes {
+            return Err(TableError::Conflict);
+        }
+        // Readers without a catalog begin here, and look for later versions.
+        if let Err(error) = self.put(HINT, version.to_string().into_bytes()).await {
+            tracing::warn!(table = self.url, %error, "could not write {HINT}");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::KEY_VALUE;
+    use crate::committer::open_table;
+
+    #[tokio::test]
+    async fn a_table_keeps_the_form_of_its_paths() {
+        let given =
+            Store::over(std::sync::Arc::new(object_store::memory::InMemory::new()), Path::default(), "az://lake");
+        let mut readable = given.clone();
+        readable.url_in_tables = "abfss://lake@shop/".to_owned();
+        for (store, name, expected) in
+            [(&given, "old", "az://lake"), (&readable, "old", "az://lake"), (&readable, "new", "abfss://lake@shop")]
+        {
+            let table = open_table(Folder::of(store, "c", name), KEY_VALUE, Default::default(), 0).await.unwrap();
+            assert_eq!(table.folder().url_of("x"), format!("{expected}/tables/c/{name}/x"));
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The records of a topic for its table: from the logs of this broker where it leads, otherwise from the other leaders.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_client::ClientError;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::shutdown::Shutdown;
+use strandline_network::Network;
+use strandline_network::config::{Backoff, NetworkConfig};
+use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
+use strandline_scan::source::{Cursor, LocalPartition, PartitionRange, SharedSource, Source};
+use strandline_scan::{FetchSource, Form, LogSource, ScanError, ValueSchemas};
+
+use super::Tables;
+use super::folder::{Result, TableError};
+
+/// The delays of the client for other brokers.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+
+/// A partition that can be read.
+#[derive(Debug, Clone)]
+pub(super) struct Readable {
+    pub(super) source: SharedSource,
+    /// Its committed records.
+    pub(super) range: PartitionRange,
+    /// The leader epoch at their end; -1 if it is not known.
+    pub(super) epoch: LeaderEpoch,
+    /// The offset from which on the log lost records that the table has.
+    pub(super) lost_from: Option<Offset>,
+}
+
+impl Readable {
+    /// Creates it for these offsets of a source that may have other partitions too.
+    pub(super) fn new(source: SharedSource, range: PartitionRange) -> Readable {
+        Readable { source: Arc::new(OnePartition { source, range }), range, epoch: -1, lost_from: None }
+    }
+}
+
+/// How far a table has read a partition: its next offset, and the leader epoch at it, which may be unknown (-1).
+pub(super) type Reached = (Offset, LeaderEpoch);
+
+/// A source with one partition, whose offsets are known. Other partitions may have no leader.
+#[derive(Debug)]
+struct OnePartition {
+    source: SharedSource,
+    range: PartitionRange,
+}
+
+impl Source for OnePartition {
+    fn topic(&self) -> &str {
+        self.source.topic()
+    }
+
+    fn topic_id(&self) -> Uuid {
+        self.source.topic_id()
+    }
+
+    fn bounds(&self, _: bool) -> std::result::Result<Vec<PartitionRange>, ScanError> {
+        Ok(vec![self.range])
+    }
+
+    fn offsets_for_time(
+        &self,
+        partitions: &[i32],
+        timestamp: Timestamp,
+    ) -> std::result::Result<BTreeMap<i32, Offset>, ScanError> {
+        self.source.offsets_for_time(partitions, timestamp)
+    }
+
+    fn open(&self, range: PartitionRange, read_committed: bool) -> std::result::Result<Box<dyn Cursor>, ScanError> {
+        self.source.open(range, read_committed)
+    }
+}
+
+impl Tables {
+    /// Returns the partitions of a topic, whose leaders are given in their order. Those without a leader are left out. The
+    /// next records to read are at the offsets in `next`. Reads from other brokers fail after `stop`.
+    pub(super) async fn partitions_of(
+        &self,
+        topic: &str,
+        id: Uuid,
+        leaders: &[NodeId],
+        next: &BTreeMap<i32, Reached>,
+        stop: &Shutdown,
+    ) -> Result<Vec<Readable>> {
+        let mut readable = Vec::with_capacity(leaders.len());
+        let mut others = Vec::new();
+        for (index, leader) in (0..).zip(leaders).filter(|(_, leader)| **leader >= 0) {
+            if *leader != self.node.id {
+                others.push(TopicPartition::new(topic, index));
+                continue;
+            }
+            let found = self.broker.partition(topic, index).await;
+            let partition = found.map_err(|code| TableError::Partition(index, code.message()))?;
+            let (reached, epoch) = next.get(&index).copied().unwrap_or((0, -1));
+            let (known, end) = partition.end_offset_for(epoch);
+            let lost_from = (epoch >= 0 && known >= 0 && end < reached).then_some(end);
+            let start = lost_from.unwrap_or(reached).max(partition.log_start_offset());
+            if partition.is_remote(start) {
+                // A fetch reads remote segments from the object store.
+                others.push(TopicPartition::new(topic, index));
+                continue;
+            }
+            let local = LocalPartition { reader: partition.log_reader(), end: partition.high_watermark() };
+            let source = LogSource::new(topic, [(index, local)].into()).with_id(partition.topic_id());
+            let range = source.bounds(true)?.into_iter().next();
+            let range = range.ok_or(TableError::Partition(index, "it has no log"))?;
+            let epoch = partition.epoch_of(range.end);
+            readable.push(Readable { epoch, lost_from, ..Readable::new(Arc::new(source), range) });
+        }
+        if others.is_empty() {
+            return Ok(readable);
+        }
+        let (network, within) = (self.network(), self.node.request_timeout());
+        let remote: SharedSource = Arc::new(FetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
+        let ends = async {
+            let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
+            let starts = list_offsets(&network, &at(EARLIEST), false, within).await?;
+            Ok::<_, ClientError>((starts, list_offsets(&network, &at(LATEST), true, within).await?))
+        };
+        let (starts, ends) = ends.await.map_err(ScanError::from)?;
+        for name in &others {
+            if let (Some(start), Some(end)) = (starts.get(name), ends.get(name)) {
+                let (partition, epoch, end) = (name.partition, end.leader_epoch, end.offset);
+                let range = PartitionRange { partition, start: start.offset.min(end), end };
+                let mut lost_from = None;
+                // Records are only lost with a change of the leader.
+                if let Some((reached, epoch)) = next.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
+                {
+                    let end = epoch_end(&network, name, *epoch, within).await.map_err(ScanError::from)?;
+                    lost_from = end.filter(|end| end < reached);
+                }
+                readable.push(Readable { epoch, lost_from, ..Readable::new(remote.clone(), range) });
+            }
+        }
+        readable.sort_by_key(|partition| partition.range.partition);
+        Ok(readable)
+    }
+
+    /// Returns the schemas in the topic of the registry.
+    pub(super) async fn schemas(&self, stop: &Shutdown) -> Result<Arc<ValueSchemas>> {
+        let topic = self.broker.read(|image| {
+            let topic = image.topic(SCHEMAS_TOPIC)?;
+            Some((topic.id, topic.partitions.iter().map(|partition| partition.leader).collect::<Vec<_>>()))
+        });
+        let source: SharedSource = match topic {
+            None => Arc::new(LogSource::new(SCHEMAS_TOPIC, [].into())),
+            Some((id, leaders)) => {
+                match self.partitions_of(SCHEMAS_TOPIC, id, &leaders, &BTreeMap::new(), stop).await?.into_iter().next()
+                {
+                    Some(partition) => partition.source,
+                    None => return Err(TableError::Partition(0, "the topic _schemas has no partition")),
+                }
+            }
+        };
+        let reading = self.node.shutdown.blocking(move || strandline_scan::stored_schemas(source, Form::Value));
+        Ok(reading.await.ok_or(TableError::Stopping)??)
+    }
+
+    /// Returns the connections to the other brokers, as a client of the listener between brokers.
+    fn network(&self) -> Arc<Network> {
+        let new = || {
+            let connector = self.broker.connector().clone();
+            let timeout = self.node.request_timeout();
+            let config = NetworkConfig {
+                bootstrap: self.broker.address().into_iter().collect(),
+                client_id: format!("tables-{}", self.node.id),
+                request_timeout: timeout,
+                retry: BACKOFF,
+                reconnect: BACKOFF,
+                metadata_max_age: Duration::from_secs(300),
+                max_idle: None,
+                connect_timeout: Duration::from_secs(10),
+                security: connector.security.clone(),
+            };
+            Network::new(connector, config)
+        };
+        self.network.get_or_init(new).clone()
+    }
+}

@@ -1,0 +1,199 @@
+//! Converts the values of a record batch to the columns of a table. A value's column depends only on the value itself.
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Int32Type, Int64Type};
+use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, RecordBatch, StructArray, UInt32Array};
+use arrow_cast::cast;
+use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, TimeUnit};
+use arrow_select::filter::filter;
+use arrow_select::take::take;
+use strandline_codecs::alone::{Group, by_schema};
+use strandline_columns as json;
+use strandline_scan::ScanError;
+use strandline_scan::schema::Column;
+
+use super::classes::{MAX_DEPTH, most_lists};
+use super::fill::{Files, Uploads, Values};
+use super::folder::Result;
+use super::router::{Router, Stuck};
+
+/// How many cells are decoded at once.
+const CELLS: usize = 1 << 23;
+
+/// Rows that cannot be read, each with the reason.
+pub(super) type Bad = Vec<(u32, String)>;
+
+/// Writes the records of a batch with keys and values as bytes.
+pub(super) struct Writing<'a> {
+    pub(super) files: &'a mut Files,
+    pub(super) uploads: &'a Uploads,
+    pub(super) batch: &'a RecordBatch,
+}
+
+impl Writing<'_> {
+    /// Writes the rows that can be read, and returns the others.
+    pub(super) fn write(&mut self, kind: &Values) -> Result<Bad> {
+        let column = |column: Column| self.batch.column_by_name(column.name());
+        let (Some(values), Some(headers)) = (column(Column::Value), column(Column::Headers)) else {
+            return Err(ScanError::Invalid("the scan of a table lacks the values".to_owned()).into());
+        };
+        let (bytes, mut bad) = (values.as_binary::<i32>(), Bad::new());
+        match kind {
+            Values::Bytes => {
+                let field = Field::new(Column::Value.name(), DataType::Binary, true);
+                self.typed(&(0..bytes.len() as u32).collect::<Vec<_>>(), &vec![field].into(), vec![values.clone()])?;
+            }
+            Values::Json => {
+                let objects: Vec<_> =
+                    (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
+                self.objects(&objects, &mut bad)?;
+            }
+            Values::WithSchemas(schemas) => {
+                let lists = most_lists(&self.files.columns.schema.fields);
+                for group in
+                    by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?
+                {
+                    match group {
+                        Group::Bad(row, reason) => bad.push((row, reason)),
+                        Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,
+                        Group::Json(objects, declared) => {
+                            self.columns_of(&declared);
+                            let objects: Vec<_> = objects.iter().map(|(row, object)| (*row, &**object)).collect();
+                            self.objects(&objects, &mut bad)?;
+                        }
+                    }
+                }
+            }
+        }
+        bad.sort_by_key(|(row, _)| *row);
+        bad.dedup_by_key(|(row, _)| *row);
+        Ok(bad)
+    }
+
+    /// Returns the id of each field's column, which is added if there is none.
+    fn columns_of(&mut self, fields: &Fields) -> Vec<Option<i32>> {
+        fields.iter().map(|field| self.files.columns.column(field.name(), field.data_type())).collect()
+    }
+
+    fn typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let all = StructArray::try_new_with_length(fields.clone(), columns, None, rows.len());
+        let (fields, columns, _) = all.and_then(|all| with_nanos(&all)).map_err(ScanError::from)?.into_parts();
+        let found = self.columns_of(&fields).into_iter().zip(columns);
+        self.rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
+    }
+
+    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut Bad) -> Result<()> {
+        let (mut router, mut out) = (Router::new(&self.files.columns), Vec::new());
+        let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
+            out.clear();
+            let write = |(_, json): &(u32, &[u8])| {
+                let (start, json) = (out.len(), if json.trim_ascii() == b"null" { b"{}" } else { *json });
+                router.write(json, is_last, &mut out).map(|cells| (start..out.len(), cells))
+            };
+            objects.iter().map(write).collect()
+        };
+        let mut written = write_all(&mut router, false);
+        if written.contains(&Err(Stuck::NoColumn)) {
+            router
+                .grow(objects.iter().zip(&written).filter(|(_, it)| **it == Err(Stuck::NoColumn)).map(|(it, _)| it.1));
+            written = write_all(&mut router, true);
+        }
+        let schema = Arc::new(Schema::new(router.fields()));
+        router.store(&mut self.files.columns);
+        let (mut piece, mut cells) = (Vec::new(), 0);
+        for (index, ((row, json), written)) in objects.iter().zip(written).enumerate() {
+            match written {
+                Ok((place, own)) => {
+                    piece.push((*row, &out[place]));
+                    cells += own;
+                }
+                Err(_) => bad.push((*row, why_no_json(json))),
+            }
+            if piece.is_empty() || cells < CELLS && index + 1 < objects.len() {
+                continue;
+            }
+            let (mut columns, refused) =
+                json::decode(schema.clone(), piece.iter().map(|it| it.1)).map_err(ScanError::from)?;
+            if !refused.is_empty() {
+                let mut is_good = vec![true; piece.len()];
+                for (at, reason) in refused {
+                    is_good[at] = false;
+                    bad.push((piece[at].0, reason));
+                }
+                piece = piece.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(it, _)| it).collect();
+                let is_good = BooleanArray::from(is_good);
+                let kept: std::result::Result<_, _> = columns.iter().map(|column| filter(column, &is_good)).collect();
+                columns = kept.map_err(ScanError::from)?;
+            }
+            let ids = schema.fields().iter().filter_map(|field| field.name().parse().ok());
+            self.rows(&piece.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
+            cells = 0;
+        }
+        Ok(())
+    }
+
+    /// Writes these rows of the batch, with the columns of their values.
+    fn rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let some = (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
+        for own in Column::ALL.into_iter().filter(|own| *own != Column::Value) {
+            if let (Some(id), Some(all)) = (self.files.own(own.name()), self.batch.column_by_name(own.name())) {
+                let column = some.as_ref().map_or_else(|| Ok(all.clone()), |rows| take(all, rows, None));
+                columns.push((id, column.map_err(ScanError::from)?));
+            }
+        }
+        self.files.write(columns, self.uploads)
+    }
+}
+
+fn why_no_json(value: &[u8]) -> String {
+    let refused =
+        json::decode(Arc::new(Schema::empty()), std::iter::once(value)).ok().and_then(|(_, mut bad)| bad.pop());
+    refused.map_or_else(|| "it is no valid JSON".to_owned(), |(_, reason)| reason)
+}
+
+/// Returns a struct whose times are in microseconds, which is Iceberg's unit. If one has more digits, they are in a field
+/// beside it, from 0 to 999.
+fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError> {
+    fn within(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
+        Ok(match column.data_type() {
+            DataType::Struct(_) => Arc::new(with_nanos(column.as_struct())?),
+            DataType::List(_) => {
+                let lists = column.as_list::<i32>();
+                let items = within(lists.values())?;
+                let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
+                Arc::new(ListArray::try_new(item, lists.offsets().clone(), items, lists.nulls().cloned())?)
+            }
+            _ => column.clone(),
+        })
+    }
+    let mut named: Vec<(String, ArrayRef)> = Vec::new();
+    for (field, column) in all.fields().iter().zip(all.columns()) {
+        let coarser = match column.data_type() {
+            DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
+            DataType::Time64(TimeUnit::Nanosecond) => DataType::Time64(TimeUnit::Microsecond),
+            _ => {
+                named.push((field.name().clone(), within(column)?));
+                continue;
+            }
+        };
+        let nanos = cast(column, &DataType::Int64)?;
+        let nanos = nanos.as_primitive::<Int64Type>();
+        named.push((field.name().clone(), cast(&nanos.unary::<_, Int64Type>(|it| it.div_euclid(1000)), &coarser)?));
+        if nanos.iter().flatten().any(|it| it % 1000 != 0) {
+            let rest = nanos.unary::<_, Int32Type>(|it| it.rem_euclid(1000) as i32);
+            named.push((format!("{}.nanos", field.name()), Arc::new(rest)));
+        }
+    }
+    let fields: Fields =
+        named.iter().map(|(name, column)| Field::new(name, column.data_type().clone(), true)).collect();
+    let columns = named.into_iter().map(|(_, column)| column).collect();
+    StructArray::try_new_with_length(fields, columns, all.nulls().cloned(), all.len())
+}

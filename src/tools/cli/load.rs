@@ -1,0 +1,276 @@
+//! `strandline load`: sends the rows of a file as records whose values are JSON objects.
+//!
+//! The whole file is checked before the first record is sent, so that an error in it leaves the topic unchanged.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use arrow_array::{RecordBatch, RecordBatchReader};
+use arrow_ipc::reader::{FileReader, StreamReader};
+use arrow_schema::{ArrowError, DataType, Field, Schema};
+use clap::{Args, ValueEnum};
+use strandline_client::Connector;
+use strandline_client::producer::{Bulk, Producer};
+use strandline_columns::encoder::is_uuid;
+use strandline_columns::types::flat;
+use strandline_config::Scope;
+use strandline_load::csv::Decimal;
+use strandline_load::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
+use strandline_scan::plan::{Made, with_key};
+use strandline_scan::{TableOptions, TablePlan, TableSender};
+
+use super::Failure;
+use super::connect::{self, Connect};
+use super::escape::unescape;
+use super::output::{Output, counted};
+use super::pandas_index::with_index;
+use super::parquet;
+
+/// How long one step of sending may take.
+const STEP: Duration = Duration::from_secs(1);
+/// How long closing the producer may take.
+const CLOSE: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Each row is a JSON object. Numbers keep their digits; dates, and numbers that two countries read \
+                        differently (1.234), stay text. Files packed with gzip, zstd or zip are unpacked.\n\n\
+                        Example: strandline load flights flights.csv --key carrier --keep-key\n         \
+                        strandline load orders Bestellungen.csv --encoding windows-1252 --decimal ,"
+)]
+pub(super) struct Load {
+    /// The topic
+    topic: String,
+    /// The file; - is stdin
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    connect: Connect,
+    /// The column whose values become the keys
+    #[arg(short = 'k', long, value_name = "COLUMN")]
+    key: Option<String>,
+    /// Keep the column of --key in the values too [default]
+    #[arg(long, requires = "key", conflicts_with = "no_keep_key")]
+    keep_key: bool,
+    /// Leave the column of --key out of the values
+    #[arg(long, requires = "key")]
+    no_keep_key: bool,
+    /// Format of the file [default: from the end of its name]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    format: Option<Format>,
+    /// Character encoding of the file, such as windows-1252 [default: from its byte order mark, or utf-8]
+    #[arg(long, value_parser = text::encoding, value_name = "NAME")]
+    encoding: Option<&'static encoding_rs::Encoding>,
+    /// For CSV: the separator between cells [default: one of , ; | and tab, found in the file]
+    #[arg(short = 's', long, value_name = "SEP")]
+    separator: Option<String>,
+    /// For CSV: the decimal sign [default: found in the cells]
+    #[arg(long, value_parser = decimal, value_name = "SIGN")]
+    decimal: Option<Decimal>,
+    /// For CSV: the line with the column names; 0 if there is none [default: the first with several names]
+    #[arg(long, value_name = "LINE")]
+    header: Option<u64>,
+    /// For CSV: columns that are text, also if they look like numbers (may be repeated)
+    #[arg(long, value_name = "COLUMN")]
+    text: Vec<String>,
+    /// Compression of the batches: none, gzip, snappy, lz4, zstd
+    #[arg(short = 'z', long, value_name = "CODEC")]
+    compression: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Cells with a separator between them
+    Csv,
+    /// JSON objects: one per line, or one list of them
+    Jsonl,
+    /// Arrow's file or stream format
+    Arrow,
+    /// A Parquet file
+    Parquet,
+}
+
+fn decimal(sign: &str) -> Result<Decimal, String> {
+    match sign {
+        "." => Ok(Decimal::Point),
+        "," => Ok(Decimal::Comma),
+        _ => Err("it must be . or ,".to_owned()),
+    }
+}
+
+type Batches<'a> = Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>;
+
+impl Load {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let name = self.file.display().to_string();
+        let fail = |error: String| Failure::Sentence(format!("{name}: {error}"));
+        let mut file = open(&self.file)
+            .map_err(|error| fail(error.to_string()))
+            .and_then(|file| Source::new(file).map_err(fail))?;
+        let format = self.format(file.inner_name()).or_else(|error| {
+            // The content may say more than the name.
+            file.check_text().map_err(fail).and(Err(error))
+        })?;
+        if let Format::Jsonl | Format::Csv = format {
+            file.check_text().map_err(fail)?;
+        }
+        match format {
+            Format::Parquet if file.is_packed() => Err(fail("it is a packed Parquet file: unpack it first".to_owned())),
+            Format::Parquet | Format::Arrow => {
+                let file = file.into_file()?;
+                let read = || {
+                    let file = file.try_clone().map_err(|error| error.to_string())?;
+                    if format == Format::Parquet {
+                        parquet::read(file)
+                    } else {
+                        arrow(file).map_err(|error| error.to_string())
+                    }
+                };
+                let rows: Result<usize, ArrowError> = read().map_err(fail)?.map(|batch| Ok(batch?.num_rows())).sum();
+                self.send_rows(with_index(read().map_err(fail)?, rows.map_err(|error| fail(error.to_string()))?))
+            }
+            Format::Jsonl => {
+                let mut all =
+                    lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
+                drop(all);
+                self.send_pairs(Box::new(lines::records(
+                    Utf8::new(file.read()?, self.encoding),
+                    self.key.as_deref(),
+                    self.no_keep_key,
+                )))
+            }
+            Format::Csv => {
+                let options = CsvOptions {
+                    separator: self.separator()?,
+                    decimal: self.decimal,
+                    header: self.header,
+                    key: self.key.clone(),
+                    drops_key: self.no_keep_key,
+                    text: self.text.clone(),
+                };
+                let csv = Csv::look(Utf8::new(file.read()?, self.encoding), &options).map_err(fail)?;
+                csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
+                self.send_pairs(Box::new(csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?))
+            }
+        }
+    }
+
+    /// Returns the format of the file, whose name before it was packed may be `inner_name`.
+    fn format(&self, inner_name: Option<&str>) -> Result<Format, Failure> {
+        let ending =
+            |path: &Path| path.extension().and_then(|ending| ending.to_str()).unwrap_or_default().to_ascii_lowercase();
+        let mut name = self.file.as_path();
+        let unpacked = name.with_extension("");
+        if ["gz", "gzip", "zst", "zstd", "zip"].contains(&&*ending(name)) {
+            name = if ending(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
+        }
+        self.format.map_or_else(
+            || match &*ending(name) {
+                "csv" | "tsv" | "tab" | "txt" => Ok(Format::Csv),
+                "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
+                "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
+                "parquet" | "pq" => Ok(Format::Parquet),
+                _ => Err(Failure::Sentence(format!(
+                    "{}: its name does not show its format: set --format to csv, jsonl, arrow or parquet",
+                    self.file.display()
+                ))),
+            },
+            Ok,
+        )
+    }
+
+    fn separator(&self) -> Result<Option<u8>, Failure> {
+        let Some(separator) = &self.separator else { return Ok(None) };
+        match &unescape(separator)?[..] {
+            [byte] => Ok(Some(*byte)),
+            _ => {
+                Err(Failure::Sentence(format!("--separator {separator:?}: it must be one character, such as ; or \\t")))
+            }
+        }
+    }
+
+    /// Sends the rows of a table. The key is sent as text, unless its column has bytes.
+    fn send_rows(&self, reader: Box<dyn RecordBatchReader>) -> Result<(), Failure> {
+        let schema = reader.schema();
+        let Some(key) = &self.key else { return self.send(&schema, Made::Null, Made::Rest, reader) };
+        let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
+        let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
+        let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
+        // Column names do not contain a zero byte.
+        let name = format!("{key}\0");
+        let field = Field::new(&name, kind, true);
+        let batches = with_key(reader, (index, !self.no_keep_key), field);
+        self.send(&batches.schema(), Made::Column(name), Made::Rest, batches)
+    }
+
+    fn send_pairs(&self, batches: Batches<'_>) -> Result<(), Failure> {
+        let key = if self.key.is_some() { Made::Column(files::KEY.to_owned()) } else { Made::Null };
+        self.send(&files::schema(), key, Made::Column(files::VALUE.to_owned()), batches)
+    }
+
+    fn send(
+        &self,
+        schema: &Schema,
+        key: Made,
+        value: Made,
+        batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
+    ) -> Result<(), Failure> {
+        let plan = TablePlan::new(schema, &TableOptions { key, value, ..TableOptions::default() })?;
+        let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
+        let values = self.connect.values(Scope::Producer, &own)?;
+        connect::run_outside(|connector: Connector| {
+            let runtime = connector.runtime.clone();
+            let producer = Producer::new(connector, &values)?;
+            let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
+            let mut sender = TableSender::new(plan, batches, Bulk::new(&producer, &topic.name)?)?;
+            while !sender.advance(STEP)? {}
+            sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
+            let report = sender.into_report();
+            runtime.block_on(producer.close(CLOSE));
+            let sent: u64 = report.written.values().map(|written| written.count).sum();
+            let mut output = Output::stdout();
+            writeln!(output, "{} sent to {}", counted(sent, "record", "records"), self.topic)?;
+            output.flush()?;
+            match report.failed.first() {
+                None => Ok(()),
+                Some((row, error)) => {
+                    let (row, failed) = (row + 1, report.failed.len());
+                    Err(Failure::Sentence(format!(
+                        "{failed} records were not written; the first is number {row}: {error}"
+                    )))
+                }
+            }
+        })
+    }
+}
+
+/// Returns the record batches of a file in one of Arrow's formats.
+fn arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+    let mut magic = [0; 6];
+    file.rewind()?;
+    let read = file.read(&mut magic)?;
+    file.rewind()?;
+    Ok(match &magic[..read] {
+        b"ARROW1" => Box::new(FileReader::try_new(BufReader::new(file), None)?),
+        _ => Box::new(StreamReader::try_new(BufReader::new(file), None)?),
+    })
+}
+
+/// Opens the file so that it can be read twice: stdin is copied first.
+fn open(path: &Path) -> io::Result<File> {
+    let mut file = if path.as_os_str() == "-" { tempfile::tempfile()? } else { return File::open(path) };
+    io::copy(&mut io::stdin().lock(), &mut file)?;
+    file.rewind()?;
+    Ok(file)
+}
+
+/// Returns the message of an error, without the name of its kind.
+fn plain(error: &ArrowError) -> String {
+    match error {
+        ArrowError::JsonError(text) | ArrowError::CsvError(text) => text.clone(),
+        error => error.to_string(),
+    }
+}

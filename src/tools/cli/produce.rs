@@ -1,0 +1,392 @@
+//! `strandline produce`: sends the lines of stdin, or of files, as records.
+//!
+//! A separate thread reads the input, because it may have to wait for the keyboard, and passes on blocks. The blocks
+//! are split at the ends of records, and each record's bytes are copied from the block into a batch. The results of the
+//! records are checked in order, so that an error message can have the number of the record. Ctrl-C or SIGTERM stops the
+//! reading; records that were read are still sent.
+//!
+//! Lines are text, in the format of any system: a byte order mark and the CR of Windows are not part of a record,
+//! UTF-16 becomes UTF-8, and empty lines among JSON objects are skipped. With a custom separator the bytes are sent
+//! unchanged.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use strandline_client::Connector;
+use strandline_client::producer::{Delivery, NotSent, Producer, Record};
+use strandline_config::Scope;
+use strandline_load::text::without_mark;
+use strandline_record::Header;
+use tokio::sync::mpsc;
+
+use super::Failure;
+use super::connect::{self, Connect};
+use super::escape::unescape;
+
+/// The number of bytes to read at once.
+const BLOCK: usize = 256 << 10;
+/// The number of blocks that may wait to be sent.
+const BLOCKS: usize = 4;
+/// How long sending may take after the input has ended or Ctrl-C was pressed twice.
+const CLOSE: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: printf 'UA:one\\nDL:two\\n' | strandline produce flights -K : -z zstd\n         \
+                  strandline produce logs -H host=web1 /var/log/syslog")]
+pub(super) struct Produce {
+    /// The topic
+    #[arg(required_unless_present = "kcat_topic")]
+    topic: Option<PathBuf>,
+    /// kcat's way to name the topic
+    #[arg(short = 't', hide = true)]
+    kcat_topic: Option<String>,
+    /// kcat's option for producing, which has no effect here
+    #[arg(short = 'P', hide = true)]
+    _produce: bool,
+    /// Files to read instead of stdin ("-"), one record per line
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    connect: Connect,
+    /// Separator between key and value; may have \t, \n and \xHH
+    #[arg(short = 'K', long, value_name = "SEP", conflicts_with = "key")]
+    key_delimiter: Option<String>,
+    /// The key of all records
+    #[arg(short = 'k', long)]
+    key: Option<String>,
+    /// Separator between records, whose bytes are then sent unchanged [default: the end of a line]
+    #[arg(short = 'D', long, value_name = "SEP")]
+    delimiter: Option<String>,
+    /// Send each file as one record, unchanged
+    #[arg(short = 'W', long, conflicts_with_all = ["delimiter", "key_delimiter"])]
+    whole_file: bool,
+    /// The partition [default: selected by the key]
+    #[arg(short = 'p', long)]
+    partition: Option<i32>,
+    /// Compression of the batches: none, gzip, snappy, lz4, zstd
+    #[arg(short = 'z', long, value_name = "CODEC")]
+    compression: Option<String>,
+    /// A header for each record (may be repeated); null without =VALUE
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
+    headers: Vec<String>,
+    /// Acknowledgements that a record needs: 0, 1 or all
+    #[arg(long)]
+    acks: Option<String>,
+    /// Send an empty value as null: a tombstone
+    #[arg(short = 'Z', long)]
+    null: bool,
+}
+
+impl Produce {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        // After -t, the first argument is a file.
+        let topic = self.kcat_topic.take().or_else(|| Some(self.topic.take()?.to_string_lossy().into_owned()));
+        let topic = topic.unwrap_or_default();
+        self.files.splice(..0, self.topic.take());
+        let delimiter = unescape(self.delimiter.as_deref().unwrap_or("\\n"))?;
+        let lines = self.delimiter.is_none() && !self.whole_file;
+        let key_delimiter = self.key_delimiter.as_deref().map(unescape).transpose()?;
+        for (option, separator) in [("-D", Some(&delimiter)), ("-K", key_delimiter.as_ref())] {
+            if separator.is_some_and(Vec::is_empty) {
+                return Err(Failure::Sentence(format!("{option} is empty: it must be at least one byte")));
+            }
+        }
+        let mut own = vec![];
+        own.extend(self.compression.as_deref().map(|codec| ("compression.type", codec)));
+        own.extend(self.acks.as_deref().map(|acks| ("acks", acks)));
+        let values = self.connect.values(Scope::Producer, &own)?;
+        let headers: Vec<(&str, Option<&str>)> = self
+            .headers
+            .iter()
+            .map(|header| header.split_once('=').map_or((header.as_str(), None), |(name, value)| (name, Some(value))))
+            .collect();
+        let headers: Vec<Header<'_>> = headers
+            .iter()
+            .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
+            .collect();
+        connect::run(async |connector: Connector| {
+            let producer = Producer::new(connector, &values)?;
+            let mut sending = Sending {
+                producer: &producer,
+                template: Record {
+                    topic: &topic,
+                    partition: self.partition,
+                    key: self.key.as_deref().map(str::as_bytes),
+                    headers: &headers,
+                    ..Record::default()
+                },
+                delimiter: (!self.whole_file).then_some(&delimiter[..]),
+                lines: lines.then(Lines::default),
+                key_delimiter: key_delimiter.as_deref(),
+                null: self.null,
+                waiting: VecDeque::new(),
+                written: 0,
+            };
+            let done = sending.all(&self.files).await;
+            producer.close(CLOSE).await;
+            done
+        })
+    }
+}
+
+/// The output of the reading thread.
+enum Input {
+    /// Bytes, split at any position.
+    Block(Vec<u8>),
+    /// The end of a file, and of its last record.
+    End,
+}
+
+/// Reads all files, one after the other, into `blocks`; ends early if the receiver is closed.
+fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Failure>>) -> Result<(), Failure> {
+    let stdin = [PathBuf::from("-")];
+    for path in if files.is_empty() { &stdin[..] } else { &files[..] } {
+        let fail = |error: io::Error| Failure::Sentence(format!("{}: {error}", path.display()));
+        let mut file: Box<dyn Read> = match path.to_str() {
+            Some("-") => Box::new(io::stdin().lock()),
+            _ => Box::new(File::open(path).map_err(fail)?),
+        };
+        if text {
+            file = without_mark(file).map_err(fail)?;
+        }
+        loop {
+            let mut block = vec![0; BLOCK];
+            let len = match file.read(&mut block) {
+                Ok(len) => len,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return Err(fail(error)),
+            };
+            block.truncate(len);
+            let input = if len == 0 { Input::End } else { Input::Block(block) };
+            if blocks.blocking_send(Ok(input)).is_err() {
+                return Ok(());
+            }
+            if len == 0 {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The records that are being sent.
+struct Sending<'a> {
+    producer: &'a Producer,
+    /// The fields that all records share.
+    template: Record<'a>,
+    /// The separator between records; `None` if each file is one record.
+    delimiter: Option<&'a [u8]>,
+    /// The format of this file's lines, if records are lines.
+    lines: Option<Lines>,
+    key_delimiter: Option<&'a [u8]>,
+    null: bool,
+    /// Records whose result is not known yet, in the order of the input.
+    waiting: VecDeque<Delivery>,
+    written: u64,
+}
+
+impl Sending<'_> {
+    async fn all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
+        let (sender, mut blocks) = mpsc::channel(BLOCKS);
+        let (files, text) = (files.to_vec(), self.lines.is_some());
+        std::thread::Builder::new().name("strandline-read".to_owned()).spawn(move || {
+            if let Err(failure) = read(files, text, &sender) {
+                // The receiver is closed only if the command has ended already.
+                let _ = sender.blocking_send(Err(failure));
+            }
+        })?;
+        let mut interrupt = std::pin::pin!(connect::stop_signal()?);
+        let mut rest = Vec::new();
+        loop {
+            let input = tokio::select! {
+                input = blocks.recv() => input,
+                () = &mut interrupt => break,
+            };
+            match input {
+                Some(Ok(Input::Block(block))) => tokio::select! {
+                    done = self.block(&mut rest, block) => done?,
+                    () = &mut interrupt => break,
+                },
+                Some(Ok(Input::End)) => {
+                    if !rest.is_empty() {
+                        self.record(&std::mem::take(&mut rest)).await?;
+                    }
+                    self.lines = self.lines.take().map(|_| Lines::default());
+                }
+                Some(Err(failure)) => {
+                    self.settle().await?;
+                    return Err(failure);
+                }
+                None => break,
+            }
+        }
+        tokio::select! {
+            done = self.settle() => done,
+            () = connect::stop_signal()? => Err(Failure::Sentence(format!("stopped with {} records not sent", self.waiting.len()))),
+        }
+    }
+
+    /// Sends the complete records of `block`. The bytes after the last one go to `rest`, which precedes the next block.
+    async fn block(&mut self, rest: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
+        if !rest.is_empty() {
+            rest.append(&mut block);
+            block = std::mem::take(rest);
+        }
+        let mut at = 0;
+        while let Some(delimiter) = self.delimiter
+            && let Some(len) = find(&block[at..], delimiter)
+        {
+            self.record(&block[at..at + len]).await?;
+            at += len + delimiter.len();
+        }
+        rest.extend_from_slice(&block[at..]);
+        let limit = self.producer.config().max_request_size;
+        if rest.len() > limit {
+            self.settle().await?;
+            let at = self.written + 1;
+            return Err(Failure::Sentence(format!(
+                "record {at} is longer than max.request.size, which is {limit} bytes"
+            )));
+        }
+        self.look()
+    }
+
+    async fn record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        let bytes = match &mut self.lines {
+            None => bytes,
+            Some(lines) => match lines.record(bytes) {
+                Ok(Some(line)) => line,
+                Ok(None) => return Ok(()),
+                Err(reason) => {
+                    let at = self.written + self.waiting.len() as u64 + 1;
+                    self.settle().await?;
+                    return Err(Failure::Sentence(format!("record {at} was not sent: {reason}")));
+                }
+            },
+        };
+        let mut record = Record { value: Some(bytes), ..self.template };
+        if let Some(delimiter) = self.key_delimiter
+            && let Some(len) = find(bytes, delimiter)
+        {
+            record.key = Some(&bytes[..len]);
+            record.value = Some(&bytes[len + delimiter.len()..]);
+        }
+        if self.null && record.value == Some(&[]) {
+            record.value = None;
+        }
+        let sent = match self.producer.try_send(&record) {
+            Ok(delivery) => Ok(delivery),
+            Err(NotSent::WouldBlock) => self.producer.send_async(&record).await,
+            Err(NotSent::Failed(error)) => Err(error),
+        };
+        match sent {
+            Ok(delivery) => self.waiting.push_back(delivery),
+            Err(error) => {
+                let at = self.written + self.waiting.len() as u64 + 1;
+                // The earlier records are not affected.
+                self.settle().await?;
+                return Err(Failure::Sentence(format!("record {at} was not sent: {error}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the results of the oldest records.
+    fn look(&mut self) -> Result<(), Failure> {
+        let mut done: Option<Delivery> = None;
+        while let Some(first) = self.waiting.front() {
+            // If one record of a batch was written, all were.
+            if !done.as_ref().is_some_and(|done| done.same_batch(first)) {
+                match first.result() {
+                    None => break,
+                    Some(Ok(_)) => {}
+                    Some(Err(error)) => {
+                        let at = self.written + 1;
+                        return Err(Failure::Sentence(format!("record {at} was not written: {error}")));
+                    }
+                }
+            }
+            done = self.waiting.pop_front();
+            self.written += 1;
+        }
+        Ok(())
+    }
+
+    /// Waits until the results of all records are known.
+    async fn settle(&mut self) -> Result<(), Failure> {
+        self.producer.flush().await;
+        self.look()
+    }
+}
+
+/// The format of a file's lines.
+#[derive(Debug, Default)]
+struct Lines {
+    /// Whether the first line ended with CR, as all lines of Windows do.
+    cr: Option<bool>,
+    /// Whether the first non-empty line is a JSON object.
+    json: Option<bool>,
+}
+
+impl Lines {
+    /// Returns the record of a line; `None` for an empty line among JSON objects.
+    ///
+    /// # Errors
+    /// The line consists of several JSON objects.
+    fn record<'a>(&mut self, line: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
+        let cr = *self.cr.get_or_insert(line.ends_with(b"\r"));
+        let line = line.strip_suffix(b"\r").filter(|_| cr).unwrap_or(line);
+        match line.trim_ascii() {
+            [] if self.json == Some(true) => return Ok(None),
+            [] => {}
+            [first, ..] => drop(self.json.get_or_insert(*first == b'{')),
+        }
+        // JSON has no CR inside of strings, so these are the ends of lines.
+        if self.json == Some(true) && find(line, b"\r{").is_some() {
+            return Err("it is several JSON objects, whose lines end with CR alone: tr '\\r' '\\n' converts them");
+        }
+        Ok(Some(line))
+    }
+}
+
+/// Returns the position of `needle` in `bytes`.
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    match needle {
+        [byte] => bytes.iter().position(|next| next == byte),
+        _ => bytes.windows(needle.len()).position(|window| window == needle),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_end_with_lf_or_crlf() {
+        let records = |text: &str| {
+            let mut lines = Lines::default();
+            let records = text.split('\n').filter_map(|line| lines.record(line.as_bytes()).unwrap());
+            records.map(|record| String::from_utf8(record.to_vec()).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(records("a\r\n\r\nb"), ["a", "", "b"]);
+        assert_eq!(records("a\nb\r\n"), ["a", "b\r", ""]);
+        assert_eq!(records("{}\r\n{\"a\":1}\r\n\r\n  \r\n"), ["{}", "{\"a\":1}"]);
+    }
+
+    #[test]
+    fn json_objects_that_are_separated_by_cr_alone_are_refused() {
+        assert!(Lines::default().record(b"{}\r{\"a\":1}\r").unwrap_err().contains("CR alone"));
+        assert_eq!(Lines::default().record(b"text\r{more}"), Ok(Some(&b"text\r{more}"[..])));
+    }
+
+    #[test]
+    fn the_first_separator_splits_key_and_value() {
+        assert_eq!(find(b"UA:one:two", b":"), Some(2));
+        assert_eq!(find(b"UA::one", b"::"), Some(2));
+        assert_eq!((find(b"UA", b":"), find(b"", b":"), find(b"a", b"ab")), (None, None, None));
+    }
+}

@@ -1,0 +1,167 @@
+//! `strandline restore` and `strandline verify`: make a data dir of a snapshot, and check a snapshot.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Args;
+use strandline_cluster::BrokerSettings;
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{NodeId, Timestamp};
+use strandline_log::fs::RealFs;
+use strandline_scan::scan::Position;
+use strandline_security::Secret;
+use strandline_snapshot::{Manifest, RestoreOptions, Restored, Workspace, check_references, is_archive, unpack};
+use strandline_store::Store;
+use strandline_tiered::Files;
+
+use super::Failure;
+use super::connect;
+use super::format::scram_user;
+use super::output::counted;
+use super::restore_topics::store_options;
+use strandline_common::datetime;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example: strandline restore /backup/monday /var/lib/strandline --as-of 2026-03-01T12:00:00Z\n         \
+                  strandline serve --data-dir /var/lib/strandline"
+)]
+pub(super) struct Restore {
+    /// The snapshot: a folder, or a .tar.zst file
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: PathBuf,
+    /// The new data dir
+    #[arg(value_name = "DATA_DIR")]
+    data_dir: PathBuf,
+    /// End each partition before its first record with this timestamp or a later one: a time like 2026-03-01T12:00:00Z,
+    /// or a duration back from now (90s, 15m, 12h, 7d)
+    #[arg(long, value_name = "TIME")]
+    as_of: Option<String>,
+    /// Number of brokers; each gets a folder broker-ID in the data dir
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=100))]
+    brokers: NodeId,
+    /// The node ids of the brokers, the voters first [default: 1 for one broker, and from 0 for several]
+    #[arg(long, value_name = "ID,..", value_delimiter = ',', conflicts_with = "brokers", value_parser = clap::value_parser!(i32).range(0..))]
+    node_ids: Vec<NodeId>,
+    /// Set a password: SCRAM-SHA-512=[name=admin,password=...], also SCRAM-SHA-256 and iterations=8192 (may be repeated)
+    #[arg(short = 'S', long, value_name = "CREDENTIAL")]
+    add_scram: Vec<Secret>,
+}
+
+/// Parses the argument of `--as-of`.
+fn moment(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
+    match Position::ago(text, now) {
+        Some(Position::Time(moment)) => Ok(moment),
+        _ => datetime::parse(text).ok_or_else(|| {
+            Failure::Sentence(format!(
+                "--as-of {text}: it must be a time like 2026-03-01T12:00:00Z, or a duration back from now, like 15m"
+            ))
+        }),
+    }
+}
+
+impl Restore {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let now = SystemClock::shared().now();
+        let as_of = self.as_of.as_deref().map(|text| moment(text, now)).transpose()?;
+        let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<_, _>>()?;
+        if BTreeSet::from_iter(&self.node_ids).len() < self.node_ids.len() {
+            return Err(Failure::Sentence(format!(
+                "--node-ids {}: each id may come only once",
+                joined(&self.node_ids)
+            )));
+        }
+        let options = RestoreOptions { nodes: self.node_ids.clone(), as_of, users, ..RestoreOptions::default() };
+        let restored = BrokerSettings::new().restore(&self.snapshot, &self.data_dir, self.brokers, options)?;
+        restored.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+        self.next_steps(&restored).iter().for_each(|step| eprintln!("strandline: next: {step}"));
+        let partitions = counted(restored.manifest.partitions() as u64, "partition", "partitions");
+        eprintln!("strandline: restored {partitions} to {}", self.data_dir.display());
+        eprintln!("strandline: the id of the new cluster is {}", restored.cluster_id);
+        Ok(())
+    }
+
+    /// Returns what the operator must do for the new cluster to be like its origin.
+    fn next_steps(&self, Restored { manifest, nodes, tables, .. }: &Restored) -> Vec<String> {
+        let (dir, ids) = (self.data_dir.display(), joined(nodes));
+        let mut steps = vec![match nodes.len() {
+            1 => format!(
+                "start node {ids} with the properties of the origin, which no snapshot has, and --data-dir {dir}"
+            ),
+            _ => format!(
+                "start the nodes {ids} with the properties of the origin, which no snapshot has, and --data-dir {dir}/broker-ID"
+            ),
+        }];
+        let before: BTreeSet<&NodeId> = manifest.replicas.values().flatten().flatten().collect();
+        if self.node_ids.is_empty() && before.iter().any(|id| !nodes.contains(id)) {
+            steps.push(format!(
+                "to keep the node ids of the origin, restore with --node-ids {} instead",
+                joined(before)
+            ));
+        }
+        if !tables.is_empty() && !manifest.is_masked {
+            steps.push(format!(
+                "give it the origin's object store at its first start, or these tables lack the rows of deleted records: {}. For \
+                 them to replace the origin's in another catalog, add replaces={} to iceberg.rest.catalog.options",
+                tables.join(", "),
+                manifest.cluster_id
+            ));
+        }
+        steps.push(
+            "restart the clients, which have the positions, producer ids and schema ids of the origin".to_owned(),
+        );
+        steps
+    }
+}
+
+/// Returns node ids as `--node-ids` takes them.
+fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+    ids.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: strandline verify orders.tar.zst")]
+pub(super) struct Verify {
+    /// The snapshot: a folder, or a .tar.zst file
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: PathBuf,
+    /// The object store, for a snapshot of an earlier release that has records only there
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+    /// An option of the object store, such as aws_endpoint=http://... (may be repeated)
+    #[arg(long = "store-option", value_name = "NAME=VALUE")]
+    options: Vec<String>,
+}
+
+impl Verify {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let fs = RealFs::shared();
+        // The folder of an archive may be read-only.
+        let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
+        let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
+        let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;
+        let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::folder);
+        if is_archive(&self.snapshot) {
+            unpack(fs.as_ref(), &self.snapshot, &root)?;
+        }
+        let manifest = Manifest::verify(fs.as_ref(), &root)?;
+        let references = manifest.references(fs.as_ref(), &root)?;
+        manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+        references.iter().for_each(|reference| eprintln!("strandline: {reference}"));
+        if let Some(url) = self.store.as_ref().filter(|_| !references.is_empty()) {
+            let files = Files::new(Store::open(url, &store_options(&self.options)?)?);
+            connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
+        }
+        let state = match (&self.store, references.is_empty()) {
+            (None, false) => "is undamaged, but lacks records (--store checks them)",
+            _ if !manifest.notes.is_empty() => "is undamaged, but lacks what the notes name",
+            (_, true) => "is complete",
+            (Some(_), false) => "is complete together with the store",
+        };
+        let ((files, bytes), partitions) = (manifest.size(), manifest.partitions());
+        let partitions = counted(partitions as u64, "partition", "partitions");
+        let files = counted(files as u64, "file", "files");
+        println!("{} {state}: {partitions}, {files}, {bytes} bytes", self.snapshot.display());
+        Ok(())
+    }
+}

@@ -1,0 +1,368 @@
+//! `strandline scan`: prints a topic as a table.
+//!
+//! The end is fixed at the start, so it always ends. It reads whole record batches, one partition after the other. The
+//! result is the same as that of the Python package's `Topic.scan`, with the same names. It reads from a cluster, or
+//! with `--data-dir` from the files of a stopped broker.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{Args, ValueEnum};
+use strandline_admin::Admin;
+use strandline_client::Connector;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
+use strandline_common::clock::SystemClock;
+use strandline_common::datetime;
+use strandline_common::ids::Timestamp;
+use strandline_config::Scope;
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_registry::client::RegistryClient;
+use strandline_scan::scan::{BATCH_ROWS, Position};
+use strandline_scan::schema::{Inferred, OnError};
+use strandline_scan::source::SharedSource;
+use strandline_scan::store::StoreSource;
+use strandline_scan::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
+
+use super::Failure;
+use super::connect::{self, Connect};
+use super::output::Output;
+use super::restore_topics::StoreArgs;
+use super::rows::RowWriter;
+
+/// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
+const TABLE_ROWS: u64 = 100;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example: strandline scan flights --start 2013-03-01 --value json --columns carrier,dep_delay\n         \
+                  strandline scan flights --start 1h --key text --format csv > flights.csv\n         \
+                  strandline scan orders --value schema --schema-registry http://127.0.0.1:8081\n         \
+                  strandline scan flights --data-dir /var/lib/kafka --format arrow > flights.arrows"
+)]
+pub(super) struct ScanTopic {
+    /// The topic
+    #[arg(value_name = "TOPIC")]
+    topic: String,
+    #[command(flatten)]
+    connect: Connect,
+    /// Start: earliest, latest, an offset, offsets by partition (0:100,2:50), a time like 2013-01-01T05:15:00Z, or a
+    /// duration back from now (90s, 15m, 12h, 7d)
+    #[arg(long, value_name = "WHERE", default_value = "earliest")]
+    start: String,
+    /// End, in the same forms; the record there is not included
+    #[arg(long, value_name = "WHERE", default_value = "latest")]
+    end: String,
+    /// With a time as the end: search a remote topic to its end for older records, however large it is
+    #[arg(long)]
+    read_to_end: bool,
+    /// Read only these partitions
+    #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
+    partitions: Option<Vec<i32>>,
+    /// Show only these columns: partition, offset, timestamp, key, value, headers, or fields of a JSON value;
+    /// NAME=COLUMN renames one
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    columns: Option<Vec<String>>,
+    /// Format of the key: binary, text, int16, int32, int64, float32, float64, or schema
+    #[arg(long, value_name = "KIND", default_value = "binary")]
+    key: String,
+    /// Format of the value: as --key, or json, an object whose fields become columns; schema, for values with a schema
+    /// in a registry; debezium, for changes of a database
+    #[arg(long, value_name = "KIND", default_value = "binary")]
+    value: String,
+    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    #[arg(long, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// What to do with a value in another format: raise, null, or column (null, and a column with the error)
+    #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
+    errors: OnError,
+    /// Isolation level: read_committed, or read_uncommitted, which includes open and aborted transactions
+    #[arg(long, value_enum, value_name = "LEVEL", default_value = "read_committed")]
+    isolation: Isolation,
+    /// Largest number of rows [default: all; 100 for a table]
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    #[arg(long, value_parser = format, value_name = "FORMAT", default_value = "table")]
+    format: Format,
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
+    /// given by its URL
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
+}
+
+/// An output format for rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    /// A table for people.
+    Table,
+    /// One object per line.
+    Json,
+    /// RFC 4180, with a line of column names.
+    Csv,
+    /// A stream in Arrow's IPC format.
+    Arrow,
+    /// A Parquet file.
+    Parquet,
+}
+
+/// Parses the value of `--format`.
+fn format(text: &str) -> Result<Format, String> {
+    match text {
+        "table" => Ok(Format::Table),
+        "json" => Ok(Format::Json),
+        "csv" => Ok(Format::Csv),
+        "arrow" => Ok(Format::Arrow),
+        "parquet" => Ok(Format::Parquet),
+        _ => Err("it must be table, json, csv, arrow or parquet".to_owned()),
+    }
+}
+
+impl ScanTopic {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        if self.format == Format::Arrow && std::io::stdout().is_terminal() {
+            let sentence = "--format arrow cannot be written to a terminal: send it to a file or a program";
+            return Err(Failure::Sentence(sentence.to_owned()));
+        }
+        // Invalid options are reported before any request is sent.
+        let now = SystemClock::shared().now();
+        let options = self.options(now)?;
+        let is_store = |url: &&str| url.contains("://") || strandline_tiered::topics::is_store(&RealFs, url.as_ref());
+        if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store) {
+            return connect::run_outside(|connector| {
+                let schemas = self.schemas(|form| match form {
+                    Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+                    _ => Err(Failure::Sentence(
+                        "an object store has no schemas: scan the topic of a running cluster".into(),
+                    )),
+                })?;
+                let stored = connector.runtime.block_on(async {
+                    let topics = self.store.list(url).await?;
+                    let topic = topics.topic(&self.topic).await?;
+                    let missing = || Failure::Sentence(format!("topic {}: {url} has no segment of it", self.topic));
+                    Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
+                });
+                let (files, topic) = stored?;
+                topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+                let source =
+                    StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
+                self.write(Arc::new(source), options, schemas)
+            });
+        }
+        if let Some(dir) = &self.data_dir {
+            let opened = ReadOnlyDir::open(RealFs::shared(), dir)?;
+            let schemas = self.schemas(|form| in_dir(&opened, form))?;
+            return self.write(self.topic_in(&opened)?, options, schemas);
+        }
+        let values = self.connect.values(Scope::Admin, &[])?;
+        connect::run_outside(|connector| {
+            let admin = Admin::new(connector.clone(), &values)?;
+            let source = Arc::new(FetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
+            let schemas = self.schemas(|form| self.in_registry(&connector, form));
+            let done = schemas.and_then(|schemas| self.write(source, options, schemas));
+            admin.close();
+            done
+        })
+    }
+
+    /// Returns the schemas of keys and values, if they have any.
+    fn schemas(&self, of: impl Fn(Form) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
+        let value = match self.value.as_str() {
+            "schema" => Some(of(Form::Value)?),
+            "debezium" => Some(of(Form::Debezium)?),
+            _ => None,
+        };
+        Ok(Schemas { key: (self.key == "schema").then(|| of(Form::Key)).transpose()?, value })
+    }
+
+    /// Returns the schemas in a registry.
+    fn in_registry(&self, connector: &Connector, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+        match self.connect.registry(self.schema_registry.as_deref())? {
+            Some(settings) => {
+                let client = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
+                Ok(ValueSchemas::new(Arc::new(client), connector.runtime.clone(), form))
+            }
+            None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+            None => {
+                let sentence = "the format schema needs a registry: --schema-registry http://HOST:8081, or \
+                                schema.registry.url in the file of --command-config";
+                Err(Failure::Sentence(sentence.to_owned()))
+            }
+        }
+    }
+
+    /// Opens the topic in a data dir.
+    fn topic_in(&self, dir: &ReadOnlyDir) -> Result<SharedSource, Failure> {
+        let Some((source, notes)) = LogSource::in_dir(dir, &self.topic)? else {
+            let sentence = format!("topic {}: {} has no folder of it", self.topic, dir.root().display());
+            return Err(Failure::Sentence(sentence));
+        };
+        notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+        Ok(Arc::new(source))
+    }
+
+    fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {
+        let shape = Shape {
+            key: match self.key.as_str() {
+                "schema" => Decoding::Binary,
+                key => Decoding::parse("--key", key)?,
+            },
+            value: match self.value.as_str() {
+                "json" | "schema" | "debezium" => Decoding::Binary,
+                value => Decoding::parse("--value", value)?,
+            },
+            // Most programs that read Arrow's files can process this layout, but not views.
+            binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
+            on_error: self.errors,
+            ..Shape::default()
+        };
+        Ok(ScanOptions {
+            start: position("--start", &self.start, now)?,
+            end: position("--end", &self.end, now)?,
+            partitions: self.partitions.clone(),
+            shape,
+            batch_rows: BATCH_ROWS,
+            limit: self.limit,
+            read_committed: self.isolation == Isolation::ReadCommitted,
+        })
+    }
+
+    fn write(&self, source: SharedSource, options: ScanOptions, schemas: Schemas) -> Result<(), Failure> {
+        let shape = options.shape.clone();
+        let scan = Scan::searching(source, options, self.read_to_end)?;
+        if scan.may_lack_rows() {
+            eprintln!("strandline: rows may be missing if timestamps are not sorted: --read-to-end finds them");
+        }
+        // One additional row is read, to find out whether there are more.
+        let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
+        let scan = most.map_or(scan.clone(), |most| scan.with_limit(most + 1));
+        // Rows that were written cannot be changed, so the columns are inferred from all records.
+        let json = match (self.value.as_str(), &schemas.value) {
+            (_, Some(schemas)) => Some(Arc::new(scan.infer_schemas(schemas, None)?)),
+            ("json", None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
+            _ => None,
+        };
+        let key_schemas = match schemas.key {
+            Some(schemas) => Some((schemas.clone(), scan.infer_key(&schemas, None)?)),
+            None => None,
+        };
+        let columns: Option<Vec<(String, String)>> =
+            self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect());
+        let inferred = if json.is_some() { Inferred::Fields } else { Inferred::No };
+        let shape = Shape { json, schemas: schemas.value, key_schemas, inferred, ..shape };
+        let scan = scan.with_shape(shape.choose(columns.as_deref())?)?;
+        let mut output = Output::stdout();
+        let mut rows = RowWriter::new(self.format, &scan.schema(), most);
+        let mut reader = scan.reader();
+        let done = loop {
+            match reader.next_batch() {
+                Ok(Some(batch)) => rows.write(&mut output, &batch)?,
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(error),
+            }
+        };
+        // The rows before a record that cannot be read are still written. With its footer, Parquet would look complete.
+        let more = (done.is_ok() || self.format != Format::Parquet) && rows.finish(&mut output)?;
+        output.flush()?;
+        done?;
+        if more {
+            eprintln!("strandline: these are the first {TABLE_ROWS} rows; --limit N for more, or another --format");
+        }
+        Ok(())
+    }
+}
+
+/// The schemas of keys and values, if they have any.
+struct Schemas {
+    key: Option<Arc<ValueSchemas>>,
+    value: Option<Arc<ValueSchemas>>,
+}
+
+/// Returns the schemas in a data dir.
+fn in_dir(dir: &ReadOnlyDir, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+    match LogSource::in_dir(dir, SCHEMAS_TOPIC)? {
+        Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
+        None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+        None => {
+            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
+            Err(Failure::Sentence(sentence))
+        }
+    }
+}
+
+/// Returns a column's new name, and its content.
+fn named(text: &str) -> (String, String) {
+    match text.split_once('=') {
+        Some((name, column)) => (name.to_owned(), column.to_owned()),
+        None => (text.strip_prefix("value.").unwrap_or(text).to_owned(), text.to_owned()),
+    }
+}
+
+/// Parses the value of `--start` or `--end`.
+fn position(option: &str, text: &str, now: Timestamp) -> Result<Position, String> {
+    let by_partition = || {
+        let pairs = text.split(',').map(|pair| {
+            let (index, offset) = pair.split_once(':')?;
+            Some((index.parse::<i32>().ok()?, offset.parse::<i64>().ok()?))
+        });
+        pairs.collect::<Option<BTreeMap<_, _>>>().map(Position::Offsets)
+    };
+    match text {
+        "earliest" => return Ok(Position::Earliest),
+        "latest" => return Ok(Position::Latest),
+        _ => {}
+    }
+    let found = text.parse().ok().map(Position::Offset).or_else(by_partition);
+    found.or_else(|| Position::ago(text, now)).or_else(|| datetime::parse(text).map(Position::Time)).ok_or_else(|| {
+        format!(
+            "{option} {text:?}: it must be earliest, latest, an offset, offsets by partition like 0:100,2:50, a time \
+             like 2013-01-01T05:15:00Z, or a duration back from now like 90s, 15m, 12h or 7d"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_have_the_syntax_of_python() {
+        let now = 1_700_000_000_000;
+        for (text, meant) in [
+            ("earliest", Position::Earliest),
+            ("latest", Position::Latest),
+            ("42", Position::Offset(42)),
+            ("0:100,2:50", Position::Offsets(BTreeMap::from([(0, 100), (2, 50)]))),
+            ("90s", Position::Time(now - 90_000)),
+            ("1.5h", Position::Time(now - 5_400_000)),
+            ("2013-01-01", Position::Time(1_356_998_400_000)),
+            ("2013-01-01T05:15:00Z", Position::Time(1_357_017_300_000)),
+        ] {
+            assert_eq!(position("--start", text, now), Ok(meant), "{text}");
+        }
+        for text in ["", "middle", "0:x", "5y", "2013-13-01"] {
+            let sentence = position("--end", text, now).unwrap_err();
+            assert!(sentence.starts_with(&format!("--end {text:?}: it must be earliest")), "{sentence}");
+        }
+    }
+
+    #[test]
+    fn a_column_can_be_renamed() {
+        for (text, name, column) in
+            [("key", "key", "key"), ("carrier=key", "carrier", "key"), ("value.key", "key", "value.key")]
+        {
+            assert_eq!(named(text), (name.to_owned(), column.to_owned()));
+        }
+    }
+}

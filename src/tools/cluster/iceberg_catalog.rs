@@ -1,0 +1,36 @@
+//! The requests and responses of the catalog of tables over HTTP.
+
+use std::net::IpAddr;
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use strandline_broker::Broker;
+use strandline_common::principal::Principal;
+use strandline_iceberg_sink::{CatalogResponse, Tables};
+
+use super::services::HttpRequest;
+
+/// Returns an error for a client.
+pub(super) fn refuse(status: u16, sentence: &str) -> Response {
+    let kind = match status {
+        401 => "NotAuthorizedException",
+        403 => "ForbiddenException",
+        _ => "ServiceUnavailableException",
+    };
+    respond(&CatalogResponse::error(status, kind, sentence))
+}
+
+/// Answers a request.
+pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
+    let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
+    match broker.tables().and_then(Tables::of) {
+        Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
+        None => refuse(503, "this broker was started without tables"),
+    }
+}
+
+fn respond(response: &CatalogResponse) -> Response {
+    let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    (status, [(CONTENT_TYPE, "application/json")], response.body.to_string()).into_response()
+}

@@ -1,0 +1,507 @@
+//! A running node: it has bound its listeners, opened its logs, joined its cluster and registered its address.
+//!
+//! A node that is only a controller has no listener for clients, and does not register.
+//!
+//! Its listeners are bound first ([`BoundBroker`]), because all nodes must know its controller listener before any of
+//! them can start.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
+use strandline_common::ids::NodeId;
+use strandline_common::os::host_name;
+use strandline_config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
+use strandline_config::{ConfigError, Values, broker as key, rules};
+use strandline_controller::Voter;
+use strandline_metadata::Refusal;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::listener::ListenerSecurity;
+use strandline_security::nodes;
+use strandline_server::Server;
+use tokio::sync::watch;
+
+use super::BrokerSettings;
+use super::http::HttpServer;
+use super::orders::Bound;
+use super::services::{Service, ServiceServer};
+
+/// The delay between two attempts to bind a port that may still be in use.
+const REBIND: Duration = Duration::from_millis(50);
+/// The number of attempts.
+const REBINDS: usize = 40;
+
+/// Why a broker failed to start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// An invalid config.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// This broker does not support the configured listeners.
+    #[error("{0}")]
+    Listeners(String),
+    /// The address cannot be bound.
+    #[error("cannot listen on {endpoint}: {source}")]
+    Bind {
+        /// The endpoint.
+        endpoint: Endpoint,
+        /// The reason.
+        source: std::io::Error,
+    },
+    /// The cluster refused the broker.
+    #[error("{0}")]
+    Join(Refusal),
+    /// It was stopped before it had joined its cluster.
+    #[error("stopped before it had joined its cluster")]
+    Stopped,
+    /// The broker cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The error of a broker in a process of its own.
+    #[error("{sentence}")]
+    Reported {
+        /// Kafka's error code.
+        code: ErrorCode,
+        /// The system's error number, if there is one.
+        errno: Option<i32>,
+        /// The complete message.
+        sentence: String,
+    },
+    /// The broker's process cannot be started.
+    #[error("could not start its process: {0}")]
+    Process(std::io::Error),
+    /// Its process ended before it served.
+    #[error("{0}")]
+    Ended(String),
+}
+
+impl StartError {
+    /// Returns Kafka's error code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            StartError::Config(_) | StartError::Listeners(_) => ErrorCode::INVALID_CONFIG,
+            StartError::Join(refusal) => refusal.code,
+            StartError::Open(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+            StartError::Reported { code, .. } => *code,
+            StartError::Bind { .. } | StartError::Stopped | StartError::Process(_) | StartError::Ended(_) => {
+                ErrorCode::UNKNOWN_SERVER_ERROR
+            }
+        }
+    }
+
+    /// Returns the system's error number, if there is one.
+    pub fn errno(&self) -> Option<i32> {
+        match self {
+            StartError::Bind { source, .. } | StartError::Process(source) => source.raw_os_error(),
+            StartError::Reported { errno, .. } => *errno,
+            _ => None,
+        }
+    }
+}
+
+/// A broker with bound listeners that has not started yet.
+#[derive(Debug)]
+pub struct BoundBroker {
+    settings: BrokerSettings,
+    properties: Arc<Values>,
+    /// In the order of `listeners`; empty for a node that is only a controller, which has a controller listener
+    /// instead.
+    clients: Vec<Server>,
+    controllers: Option<Server>,
+    http: Option<HttpServer>,
+    registry: Option<ServiceServer>,
+    catalog: Option<ServiceServer>,
+}
+
+impl BoundBroker {
+    /// Like [`BoundBroker::bind`], for a restarted broker: its own port may not be free yet.
+    pub(super) async fn bind_again(settings: &BrokerSettings) -> Result<BoundBroker, StartError> {
+        for _ in 0..REBINDS {
+            match BoundBroker::bind(settings.clone()).await {
+                Err(StartError::Bind { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
+                    settings.socket_clock.sleep(REBIND).await;
+                }
+                bound => return bound,
+            }
+        }
+        BoundBroker::bind(settings.clone()).await
+    }
+
+    /// Returns its listeners.
+    pub(super) fn bound(&self) -> Bound {
+        let controller = self.controller_address();
+        Bound {
+            id: self.id(),
+            listeners: self.listeners(),
+            ports: self.clients.iter().map(Server::address).chain(controller).map(|at| at.port()).collect(),
+            controller: controller.map(|address| (address.ip().to_string(), address.port())),
+            http: self.http.as_ref().map(HttpServer::advertised),
+            registry: self.registry.as_ref().map(ServiceServer::advertised),
+            catalog: self.catalog.as_ref().map(ServiceServer::advertised),
+        }
+    }
+
+    /// Checks the settings and binds their listeners.
+    ///
+    /// # Errors
+    /// [`StartError::Config`], [`StartError::Listeners`], [`StartError::Bind`].
+    pub async fn bind(settings: BrokerSettings) -> Result<BoundBroker, StartError> {
+        let (properties, notices) = Values::broker(settings.properties.iter().map(|(key, value)| (key, value)))?;
+        for notice in notices {
+            tracing::info!("{notice}");
+        }
+        if !settings.foreign.is_empty() {
+            tracing::warn!(
+                keys = settings.foreign.join(","),
+                "the properties file has keys that Kafka does not have: they have no effect"
+            );
+        }
+        let warnings = nodes::review(&properties, settings.socket_clock.now());
+        for warning in warnings.map_err(|error| StartError::Listeners(error.0))? {
+            tracing::warn!("{warning}");
+        }
+        let properties = Arc::new(properties);
+        let listeners = bound(&properties, Role::Client).map_err(StartError::Listeners)?;
+        let mut clients = Vec::new();
+        for spec in &listeners {
+            clients.push(bind(&settings, &properties, spec.clone()).await?);
+        }
+        let others = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
+            || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
+        let controllers = match bound(&properties, Role::Controller).map_err(StartError::Listeners)?.as_slice() {
+            // Apache Kafka's brokers have none, because they fetch the metadata. Strandline's controllers send it to
+            // all brokers.
+            [] if others => {
+                let host = listeners.first().map(|spec| spec.endpoint.host.clone()).unwrap_or_default();
+                let names = properties.get(key::CONTROLLER_LISTENER_NAMES);
+                let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
+                let endpoint = Endpoint { name, host, port: 0 };
+                let protocol = listener::protocol_of(&properties, &endpoint.name).map_err(StartError::Listeners)?;
+                let spec = ListenerSpec { endpoint, role: Role::Controller, protocol };
+                Some(bind(&settings, &properties, spec).await?)
+            }
+            [] => None,
+            [spec] => Some(bind(&settings, &properties, spec.clone()).await?),
+            several => {
+                let sentence = format!(
+                    "{} listeners are in controller.listener.names: there can be only \
+                                        one",
+                    several.len()
+                );
+                return Err(StartError::Listeners(sentence));
+            }
+        };
+        let http = HttpServer::bind(&settings).await?;
+        let registry = ServiceServer::bind(Service::SchemaRegistry, &settings, &properties).await?;
+        let catalog = ServiceServer::bind(Service::IcebergCatalog, &settings, &properties).await?;
+        Ok(BoundBroker { settings, properties, clients, controllers, http, registry, catalog })
+    }
+
+    /// `node.id`
+    pub fn id(&self) -> NodeId {
+        rules::node_id(&self.properties)
+    }
+
+    /// Returns the client address of its first listener; for a node that is only a controller, its address for other
+    /// nodes.
+    pub fn address(&self) -> SocketAddr {
+        address(&self.clients, &self.controllers)
+    }
+
+    /// Returns its address for other controllers; `None` if it has no listener for them.
+    pub fn controller_address(&self) -> Option<SocketAddr> {
+        self.controllers.as_ref().map(Server::address)
+    }
+
+    /// Returns `listeners`, with the ports that were bound.
+    fn listeners(&self) -> String {
+        let endpoint =
+            |server: &Server| Endpoint { port: server.address().port(), ..server.spec().endpoint.clone() }.to_string();
+        // A listener for controllers that the properties do not have gets another port at each start.
+        let has_controllers = bound(&self.properties, Role::Controller).is_ok_and(|specs| !specs.is_empty());
+        let controllers = self.controllers.iter().filter(|_| has_controllers);
+        self.clients.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
+    }
+
+    /// Starts the broker on the current tokio runtime. It serves requests, and can lead partitions, when this returns.
+    /// `voters` are the first controllers of its cluster; without any, it is its own controller.
+    ///
+    /// # Errors
+    /// [`StartError::Open`], [`StartError::Join`], [`StartError::Listeners`].
+    pub async fn start(self, voters: Vec<Voter>) -> Result<RunningBroker, StartError> {
+        self.start_unless(std::future::pending(), voters).await
+    }
+
+    /// Like [`BoundBroker::start`], unless `stopped` ends before the broker has joined its cluster.
+    async fn start_unless(
+        self,
+        stopped: impl Future<Output = ()>,
+        voters: Vec<Voter>,
+    ) -> Result<RunningBroker, StartError> {
+        let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
+        let here = controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
+        let broker = Broker::open(BrokerOptions {
+            properties: properties.clone(),
+            clock: settings.clock.clone(),
+            socket_clock: settings.socket_clock.clone(),
+            transport: settings.transport.clone(),
+            metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
+            file_system: settings.file_system.clone(),
+            durable: settings.durable,
+            cluster_id: settings.cluster_id.clone(),
+            controller_listener: here.clone(),
+            voters,
+            tables: Some(strandline_iceberg_sink::PROVIDER),
+            object_store: None,
+        })
+        .await?;
+        let address = address(&clients, &controllers);
+        let http_address = http.as_ref().map(HttpServer::address);
+        if let Some(http) = http {
+            // An invalid `advertised.listeners` ends the start below.
+            let endpoints = advertised_endpoints(&properties, &clients).unwrap_or_default();
+            http.start(&broker, &settings, &clients, &endpoints);
+        }
+        if let Some(controllers) = controllers {
+            controllers.start(broker.clone(), settings.socket_clock.clone());
+        }
+        if clients.is_empty() {
+            let (host, port) = here.unwrap_or_default();
+            let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
+            return Ok(RunningBroker::of(broker, (address, http_address), advertised));
+        }
+        let endpoints = advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?;
+        let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
+        let joined = tokio::select! {
+            joined = broker.join(endpoints) => joined.map_err(StartError::Join),
+            Some(reason) = broker.controller().superseded() => {
+                Err(StartError::Join(Refusal::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
+            }
+            () = stopped => Err(StartError::Stopped),
+        };
+        let checked = joined.and_then(|()| {
+            // Its configs are known now.
+            clients.iter().for_each(|server| server.follow(&broker.node().values()));
+            let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());
+            checked.map_err(|error| StartError::Listeners(error.0))
+        });
+        if let Err(error) = checked {
+            broker.stop(false).await?;
+            return Err(error);
+        }
+        for service in registry.into_iter().chain(catalog) {
+            service.start(&broker, &settings);
+        }
+        // Its metadata from before it joined may be old: other brokers may lead its partitions by now. Requests that
+        // arrive before that wait.
+        for server in clients {
+            server.start(broker.clone(), settings.socket_clock.clone());
+        }
+        broker.create_first_topics(settings.first_topics).await;
+        Ok(RunningBroker::of(broker, (address, http_address), advertised))
+    }
+}
+
+/// Ends a broker whose disk fails while other brokers can lead, or that leads a second cluster. Returns the reason.
+fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
+    let death = watch::Sender::new(None);
+    let died = death.subscribe();
+    let (failing, superseded, failed) =
+        (broker.disk_failed(), broker.controller().superseded(), Arc::downgrade(broker));
+    tokio::spawn(async move {
+        let reason = tokio::select! {
+            failure = failing => failure.map(|failure| format!("its disk failed, and others can lead: {failure}")),
+            reason = superseded => reason,
+        };
+        let Some(reason) = reason else { return };
+        tracing::error!("broker failed: {reason}");
+        if let Some(broker) = failed.upgrade() {
+            broker.kill().await;
+        }
+        death.send_replace(Some(reason));
+    });
+    died
+}
+
+/// Returns the address of a node. It has at least one of the two kinds of listeners, as the rules of the configuration
+/// require.
+fn address(clients: &[Server], controllers: &Option<Server>) -> SocketAddr {
+    let server = clients.first().or(controllers.as_ref());
+    server.map_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)), Server::address)
+}
+
+async fn bind(settings: &BrokerSettings, properties: &Values, spec: ListenerSpec) -> Result<Server, StartError> {
+    let endpoint = spec.endpoint.clone();
+    let security = ListenerSecurity::of(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
+    if spec.role == Role::Controller || !has_started_before(properties, &*settings.file_system) {
+        security.check(&spec).map_err(|error| StartError::Listeners(error.0))?;
+    }
+    Server::bind(&settings.transport, spec, security).await.map_err(|source| StartError::Bind { endpoint, source })
+}
+
+/// A running broker, until [`RunningBroker::stop`].
+#[derive(Debug)]
+pub struct RunningBroker {
+    broker: Arc<Broker>,
+    address: SocketAddr,
+    http_address: Option<SocketAddr>,
+    advertised: Vec<String>,
+    died: watch::Receiver<Option<String>>,
+}
+
+impl RunningBroker {
+    /// Creates it for a broker that serves requests.
+    fn of(
+        broker: Arc<Broker>,
+        (address, http_address): (SocketAddr, Option<SocketAddr>),
+        advertised: Vec<(String, u16)>,
+    ) -> RunningBroker {
+        let joined = |(host, port): (String, u16)| {
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        };
+        let advertised = advertised.into_iter().map(joined).collect();
+        let died = end_if_unfit(&broker);
+        let running = RunningBroker { broker, address, http_address, advertised, died };
+        let (node, at) = (running.broker.node(), running.bootstrap_servers());
+        tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
+        running
+    }
+
+    /// Binds and starts a broker on the current tokio runtime; it serves requests when this returns. Its first
+    /// controllers are those of `controller.quorum.voters`, or those that the bootstrap servers return, or itself.
+    ///
+    /// # Errors
+    /// The errors of [`BoundBroker::bind`] and [`BoundBroker::start`].
+    pub async fn start(settings: BrokerSettings) -> Result<RunningBroker, StartError> {
+        RunningBroker::start_unless(std::future::pending(), settings).await
+    }
+
+    /// Like [`RunningBroker::start`], unless `stopped` ends before the broker has joined its cluster.
+    ///
+    /// # Errors
+    /// [`StartError::Stopped`] besides.
+    pub async fn start_unless(
+        stopped: impl Future<Output = ()>,
+        settings: BrokerSettings,
+    ) -> Result<RunningBroker, StartError> {
+        let bound = BoundBroker::bind(settings).await?;
+        let voters = listener::voters(&bound.properties).map_err(StartError::Listeners)?;
+        let voters = voters.into_iter().map(|(id, host, port)| Voter { id, host, port, ..Default::default() });
+        let voters = voters.collect();
+        bound.start_unless(stopped, voters).await
+    }
+
+    /// Returns the bound client address of the first listener; for a node that is only a controller, its address for
+    /// other nodes.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the address of its HTTP server, if it has one.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http_address
+    }
+
+    /// Returns `host:port`, for a client's `bootstrap.servers`; for a node that is only a controller, for
+    /// `bootstrap.controllers`.
+    pub fn bootstrap_servers(&self) -> String {
+        self.advertised.first().cloned().unwrap_or_default()
+    }
+
+    /// Returns the advertised `host:port` of each listener for clients; for a node that is only a controller, its address
+    /// for other nodes.
+    pub fn advertised(&self) -> &[String] {
+        &self.advertised
+    }
+
+    /// Returns the broker itself.
+    pub fn broker(&self) -> &Arc<Broker> {
+        &self.broker
+    }
+
+    /// Returns why it ended unexpectedly; `None` if it did not.
+    pub fn death(&self) -> Option<String> {
+        self.died.borrow().clone()
+    }
+
+    /// Waits until it ends unexpectedly, and returns the reason; `None` if it is stopped or killed before.
+    pub fn died(&self) -> impl Future<Output = Option<String>> + Send + use<> {
+        let mut died = self.died.clone();
+        async move { died.wait_for(Option::is_some).await.ok().and_then(|death| death.clone()) }
+    }
+
+    /// Stops the broker cleanly: it hands over its partitions, answers pending requests, closes all logs, and records
+    /// the clean shutdown.
+    ///
+    /// # Errors
+    /// An error if a log cannot be closed.
+    pub async fn stop(self) -> Result<(), OpenError> {
+        self.stopped(true).await
+    }
+
+    /// Like [`RunningBroker::stop`], without handing over partitions, because the whole cluster stops.
+    ///
+    /// # Errors
+    /// An error if a log cannot be closed.
+    pub async fn stop_with_all(self) -> Result<(), OpenError> {
+        self.stopped(false).await
+    }
+
+    async fn stopped(self, hands_over: bool) -> Result<(), OpenError> {
+        self.broker.stop(hands_over).await?;
+        tracing::info!(node = self.broker.node().id, "node has stopped");
+        Ok(())
+    }
+
+    /// Kills the broker, as `kill -9` would kill its process: it answers no request, closes no log and records no clean
+    /// shutdown.
+    pub async fn kill(self) {
+        self.broker.kill().await;
+    }
+}
+
+/// Returns the address of the controller listener for other nodes. A name stays a name, because certificates and Kerberos
+/// principals have it, and its address may change. The host is empty for a listener on all addresses.
+fn advertised_controller(properties: &Values, server: &Server) -> Result<(String, u16), StartError> {
+    listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
+        .map_err(StartError::Listeners)
+}
+
+/// Returns the addresses of all listeners for other nodes and clients: `advertised.listeners`, or the bound ones, with
+/// the real port and a real host. A listener that is not advertised can be used only by clients that know its address.
+fn advertised_endpoints(properties: &Values, clients: &[Server]) -> Result<Vec<BrokerEndpoint>, String> {
+    let advertised = advertised(properties)?;
+    let mut endpoints = Vec::new();
+    for server in clients {
+        let bound = server.spec();
+        let Some(endpoint) = advertised.iter().find(|advertised| advertised.name == bound.endpoint.name) else {
+            continue;
+        };
+        let port = if endpoint.port == 0 { server.address().port() } else { endpoint.port };
+        let everywhere = endpoint.host.is_empty() || endpoint.host == "0.0.0.0" || endpoint.host == "::";
+        let host = match (everywhere, properties.is_set(key::ADVERTISED_LISTENERS)) {
+            (true, true) if !endpoint.host.is_empty() => {
+                return Err(format!(
+                    "advertised.listeners has {}: it must be an address to which clients can \
+                                    connect",
+                    endpoint.host
+                ));
+            }
+            (true, _) => host_name(),
+            (false, _) => endpoint.host.clone(),
+        };
+        endpoints.push(BrokerEndpoint {
+            name: Str::from(endpoint.name.as_str()),
+            host: Str::from(host),
+            port,
+            security_protocol: bound.protocol.code(),
+        });
+    }
+    if endpoints.is_empty() {
+        return Err("advertised.listeners has none of the listeners: it must have at least one".to_owned());
+    }
+    Ok(endpoints)
+}

@@ -1,0 +1,194 @@
+//! Compares the records of a partition in two clusters.
+//!
+//! Both are read forwards side by side, in batches of Arrow columns. Equal stretches are skipped in steps as large as possible,
+//! so only records that differ are looked at one by one. Records that both clusters have in the same files are not read.
+
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use strandline_admin::Admin;
+use strandline_common::ids::Offset;
+use strandline_scan::ScanReader;
+use strandline_scan::source::PartitionRange;
+use strandline_scan::{Binary, FetchSource, Scan, ScanOptions, Shape};
+
+use super::record::{OFFSET, Record};
+use super::{DiffError, DiffOptions, Difference};
+
+/// Adds the records that differ to `found`, up to the limit. `shared` are the offsets whose records both
+/// clusters have in the same files.
+pub(super) fn compare(
+    (here, there): (&Admin, &Admin),
+    (topic, partition): (&str, i32),
+    shared: &[Range<Offset>],
+    options: &DiffOptions,
+    found: &mut Vec<Difference>,
+) -> Result<(), DiffError> {
+    let (ours, theirs) = (scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?);
+    for offsets in unshared(bounds(&ours), bounds(&theirs), shared) {
+        let range = [PartitionRange { partition, start: offsets.start, end: offsets.end }];
+        compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
+    }
+    Ok(())
+}
+
+/// Adds the records of a topic that differ to `found`, up to the limit. The records of each key are matched in their order.
+/// Those of the second cluster are kept in memory.
+pub(super) fn compare_by_key(
+    (here, there): (&Admin, &Admin),
+    topic: &str,
+    options: &DiffOptions,
+    found: &mut Vec<Difference>,
+) -> Result<(), DiffError> {
+    let (mut ours, mut theirs) = (Rows::of(&scan(here, topic, None)?)?, Rows::of(&scan(there, topic, None)?)?);
+    let mut by_key: HashMap<Option<Vec<u8>>, VecDeque<Record>> = HashMap::new();
+    while let Some(record) = theirs.next()? {
+        by_key.entry(record.key.clone()).or_default().push_back(record);
+    }
+    while found.len() < options.limit
+        && let Some(record) = ours.next()?
+    {
+        let other = by_key.get_mut(&record.key).and_then(VecDeque::pop_front);
+        found.extend(options.compare(Some(&record), other.as_ref()));
+    }
+    let mut left: Vec<Record> = by_key.into_values().flatten().collect();
+    left.sort_unstable_by_key(|record| (record.partition, record.offset));
+    let room = options.limit.saturating_sub(found.len());
+    found.extend(left.iter().take(room).filter_map(|record| options.compare(None, Some(record))));
+    Ok(())
+}
+
+/// Returns the committed records of a partition, or of all.
+fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<Scan, DiffError> {
+    let source = FetchSource::new(admin.network().clone(), topic, admin.timeout());
+    let shape = Shape { binary: Binary::Large, ..Shape::default() };
+    let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
+    Ok(Scan::new(Arc::new(source), options)?)
+}
+
+/// Returns the readable offsets of a scan of one partition.
+fn bounds(scan: &Scan) -> Range<Offset> {
+    scan.ranges().first().map_or(0..0, |range| range.start..range.end)
+}
+
+/// Returns the offsets to read: those that either cluster has, without the shared ones that readers of both can see.
+fn unshared(ours: Range<Offset>, theirs: Range<Offset>, shared: &[Range<Offset>]) -> Vec<Range<Offset>> {
+    let is_visible = |range: &&Range<Offset>| {
+        let begins_equally = ours.start == theirs.start || range.start >= ours.start.max(theirs.start);
+        begins_equally && range.end <= ours.end.min(theirs.end)
+    };
+    let (mut from, mut unshared) = (ours.start.min(theirs.start), Vec::new());
+    for range in shared.iter().filter(is_visible) {
+        unshared.push(from..range.start);
+        from = from.max(range.end);
+    }
+    unshared.push(from..ours.end.max(theirs.end));
+    unshared.retain(|range| !range.is_empty());
+    unshared
+}
+
+fn compare_rows(
+    mut ours: Rows,
+    mut theirs: Rows,
+    options: &DiffOptions,
+    found: &mut Vec<Difference>,
+) -> Result<(), DiffError> {
+    while found.len() < options.limit {
+        // If anything is ignored, most records differ in it.
+        let mut step = if options.ignore.is_empty() { ours.left().min(theirs.left()) } else { 0 };
+        while step > 0 && ours.slice(step) != theirs.slice(step) {
+            step /= 2;
+        }
+        if step > 0 {
+            ours.take(step)?;
+            theirs.take(step)?;
+            continue;
+        }
+        let (our, their) = (ours.offset(), theirs.offset());
+        // Compaction and transactions leave gaps, so one side may lack the offset.
+        let (is_ours, is_theirs) = match (our, their) {
+            (None, None) => return Ok(()),
+            (Some(our), Some(their)) if !options.ignores("offset") => (our <= their, their <= our),
+            (our, their) => (our.is_some(), their.is_some()),
+        };
+        let our = if is_ours { ours.next()? } else { None };
+        let their = if is_theirs { theirs.next()? } else { None };
+        found.extend(options.compare(our.as_ref(), their.as_ref()));
+    }
+    Ok(())
+}
+
+/// The records of a partition, read forwards.
+struct Rows {
+    reader: ScanReader,
+    batch: Option<RecordBatch>,
+    at: usize,
+}
+
+impl Rows {
+    fn of(scan: &Scan) -> Result<Rows, DiffError> {
+        let mut rows = Rows { reader: scan.reader(), batch: None, at: 0 };
+        rows.fill()?;
+        Ok(rows)
+    }
+
+    /// Reads the next batch if all rows of the last one were taken.
+    fn fill(&mut self) -> Result<(), DiffError> {
+        while self.batch.as_ref().is_none_or(|batch| self.at >= batch.num_rows()) {
+            self.batch = self.reader.next_batch()?;
+            self.at = 0;
+            if self.batch.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, count: usize) -> Result<(), DiffError> {
+        self.at += count;
+        self.fill()
+    }
+
+    /// Returns the next `count` rows.
+    fn slice(&self, count: usize) -> Option<RecordBatch> {
+        self.batch.as_ref().map(|batch| batch.slice(self.at, count))
+    }
+
+    fn left(&self) -> usize {
+        self.batch.as_ref().map_or(0, |batch| batch.num_rows() - self.at)
+    }
+
+    fn offset(&self) -> Option<Offset> {
+        Some(self.batch.as_ref()?.column(OFFSET).as_primitive::<Int64Type>().value(self.at))
+    }
+
+    /// Returns the next record.
+    fn next(&mut self) -> Result<Option<Record>, DiffError> {
+        let Some(record) = self.batch.as_ref().map(|batch| Record::of(batch, self.at)) else { return Ok(None) };
+        self.take(1).map(|()| Some(record))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_records_are_read_only_if_one_side_hides_them() {
+        let unshared = |ours: Range<Offset>, theirs: Range<Offset>| -> Vec<_> {
+            let ranges = unshared(ours, theirs, &[0..10, 10..20, 40..50]);
+            ranges.into_iter().map(|range| (range.start, range.end)).collect()
+        };
+        assert_eq!(unshared(0..60, 0..55), [(20, 40), (50, 60)]);
+        assert_eq!(unshared(0..50, 0..50), [(20, 40)]);
+        assert_eq!(unshared(5..50, 5..50), [(20, 40)], "both begin in the first segment");
+        assert_eq!(unshared(0..60, 5..60), [(0, 10), (20, 40), (50, 60)], "one side has deleted records");
+        assert_eq!(unshared(0..60, 0..45), [(20, 60)], "a transaction is open on one side");
+        assert_eq!(unshared(0..5, 0..5), [(0, 5)]);
+        assert!(unshared(7..7, 7..7).is_empty());
+    }
+}

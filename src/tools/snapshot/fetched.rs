@@ -1,0 +1,469 @@
+//! A snapshot of any Kafka cluster, through its protocol.
+//!
+//! Record batches are written as the brokers return them, so records keep their offsets, timestamps and headers. Configs
+//! of topics, groups, ACLs, quotas and users come with them, as far as the client may read them.
+//!
+//! ```text
+//! 1. wait for the markers of transactions whose commit has begun
+//! 2. read the positions of the groups, so that none has passed records whose results the snapshot lacks
+//! 3. read the high watermarks of all partitions
+//! 4. read the records before them. Transactions that are open there are aborted in the copy
+//! 5. if the cluster has overtaken this, repeat these steps for the new records
+//! ```
+//! The cluster goes on meanwhile. Compaction may replace a record by one after the high watermark of step 3, and a transaction
+//! that ends during that step may have its marker in some partitions only. Each further round is shorter, and mends what
+//! happened in those before it. What may have happened in the last one is named in a note.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
+use strandline_broker::write_positions;
+use strandline_client::ClientError;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
+use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use strandline_config::{Values, rules, topic as key};
+use strandline_log::AppendError;
+use strandline_log::checkpoint::Offsets;
+use strandline_log::fs::{OpenMode, SharedFs};
+use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_protocol::Str;
+use strandline_record::{Batch, BatchError, batches};
+use strandline_scan::source::{PartitionRange, Source};
+use strandline_scan::{FetchSource, ScanError};
+
+use super::access::{Access, listed};
+use super::assemble::{Assembled, CopyError, open_log};
+use super::folder::{self, Manifest};
+use super::groups::Groups;
+use super::mask::Mask;
+use super::remote::deleted_meanwhile;
+
+/// The pause between two requests for the transactions whose commit has begun.
+const REST: Duration = Duration::from_millis(10);
+/// How often new records are read, at most.
+const MAX_ROUNDS: usize = 5;
+/// Kafka's number for a config of the topic itself.
+const OF_TOPIC: i8 = 1;
+
+/// Why a cluster cannot be copied.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchedError {
+    /// The cluster refused a request.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The records of a topic cannot be read.
+    #[error(transparent)]
+    Scan(#[from] ScanError),
+    /// The snapshot cannot be written.
+    #[error(transparent)]
+    Copy(#[from] CopyError),
+    /// The mask names something that no record has.
+    #[error("{0}")]
+    Mask(String),
+    /// A record cannot be written, or masked.
+    #[error("{partition} at offset {offset}: {problem}")]
+    Record {
+        /// The partition.
+        partition: TopicPartition,
+        /// The offset of the record, or of its batch.
+        offset: Offset,
+        /// What is wrong.
+        problem: String,
+    },
+}
+
+impl From<strandline_log::StorageError> for FetchedError {
+    fn from(error: strandline_log::StorageError) -> FetchedError {
+        FetchedError::Copy(error.into())
+    }
+}
+
+impl From<strandline_metadata::image::ImageError> for FetchedError {
+    fn from(error: strandline_metadata::image::ImageError) -> FetchedError {
+        FetchedError::Copy(error.into())
+    }
+}
+
+/// Writes a snapshot of these topics, or of all, to `path`. Its only broker has the configs `values`. Blocks on requests,
+/// so call it on a thread that does not belong to the client's runtime.
+///
+/// # Errors
+/// [`FetchedError`]. Nothing is left at `path`.
+pub fn fetch_snapshot(
+    fs: &SharedFs,
+    admin: &Admin,
+    path: &Path,
+    topics: Option<&[String]>,
+    mut mask: Option<Mask>,
+    values: &Values,
+    now: Timestamp,
+) -> Result<Manifest, FetchedError> {
+    let (workspace, node) = (folder::begin(fs, path)?, rules::node_id(values));
+    let mut image = Image::default();
+    plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
+    let root = workspace.folder();
+    fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
+    let mut fetched = Fetched { fs, admin, node, now, copy: Assembled::new(image, &root), topics: BTreeMap::new() };
+    fetched.write(topics, &mut mask, values)?;
+    let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
+    Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
+}
+
+/// The copy of a cluster, as far as it is written.
+struct Fetched<'a> {
+    fs: &'a SharedFs,
+    admin: &'a Admin,
+    /// Its only broker.
+    node: NodeId,
+    now: Timestamp,
+    copy: Assembled,
+    topics: BTreeMap<String, FetchedTopic>,
+}
+
+/// A topic of the copy.
+struct FetchedTopic {
+    /// Its id in the cluster, which is zero before Kafka 2.8, and in the copy.
+    ids: (Uuid, Uuid),
+    /// `delete.retention.ms`
+    tombstone_ms: u128,
+    /// Whether compaction has removed any of its records.
+    has_gaps: bool,
+}
+
+/// A partition that is read in a round.
+struct Part {
+    source: FetchSource,
+    id: TopicPartition,
+    /// The id of its topic in the copy.
+    topic_id: Uuid,
+    /// Its high watermark before the round.
+    recent: Offset,
+}
+
+/// What one round has found in a partition.
+#[derive(Debug, Default)]
+struct Found {
+    /// The offset after the last batch.
+    next: Offset,
+    /// Whether compaction has removed any record.
+    has_gaps: bool,
+    /// The producers with a marker that was written while the high watermarks were read.
+    ended: BTreeSet<ProducerId>,
+    /// The producers whose transaction is open at the end.
+    open: BTreeSet<ProducerId>,
+}
+
+impl Found {
+    /// Notes the next batch. Those from offset `recent` on were written while the high watermarks were read.
+    fn add(&mut self, batch: &Batch<'_>, recent: Offset) {
+        self.has_gaps |= batch.base_offset() > self.next || batch.record_count() <= batch.last_offset_delta();
+        self.next = batch.next_offset();
+        self.ended.extend((batch.is_control() && batch.base_offset() >= recent).then(|| batch.producer_id()));
+    }
+}
+
+impl Fetched<'_> {
+    fn wait<T>(&self, request: impl Future<Output = T>) -> T {
+        self.admin.network().connector().runtime.block_on(request)
+    }
+
+    fn write(
+        &mut self,
+        topics: Option<&[String]>,
+        mask: &mut Option<Mask>,
+        values: &Values,
+    ) -> Result<(), FetchedError> {
+        let clock = self.admin.network().connector().clock.clone();
+        let (began, mut round) = (clock.monotonic(), 0);
+        let groups = loop {
+            let views = self.views(topics)?;
+            views.iter().try_for_each(|topic| self.add_topic(topic))?;
+            let before = self.wait(offsets(self.admin, partitions(&views), LATEST))?;
+            let note = self.wait(wait_for_commits(self.admin))?;
+            let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
+            let groups = self.wait(Groups::read(self.admin, is_copied, topics.is_none()))?;
+            let found = self.add_new_records(&views, &before, mask)?;
+            let overtaken = self.overtaken(&found)?;
+            round += 1;
+            if overtaken.is_empty() || round == MAX_ROUNDS {
+                self.copy.notes.extend(note.into_iter().chain(overtaken));
+                break groups;
+            }
+        };
+        self.add_schemas(topics.is_none(), mask)?;
+        if let Some(mask) = mask {
+            mask.check().map_err(FetchedError::Mask)?;
+        }
+        let access = self.wait(Access::read(self.admin, &self.copy.image, topics.is_none()))?;
+        let copy = &mut self.copy;
+        access.records.iter().try_for_each(|record| copy.image.apply(record))?;
+        groups.configure(&mut copy.image)?;
+        copy.unchecked = copy.ends.keys().cloned().collect();
+        let written =
+            write_positions(self.fs, &copy.root, &mut copy.image, self.node, &groups.positions, values, self.now);
+        copy.ends.extend(written.map_err(CopyError::from)?);
+        copy.notes.extend(groups.notes.into_iter().chain(access.notes));
+        let took = clock.monotonic().saturating_sub(began).as_millis();
+        let hasty = self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= took);
+        copy.notes.extend(hasty.map(|(name, _)| {
+            format!("the snapshot may lack tombstones of topic {name}, because it took longer than delete.retention.ms")
+        }));
+        Ok(())
+    }
+
+    /// Returns these topics, or all, in the order of their names.
+    fn views(&self, topics: Option<&[String]>) -> Result<Vec<Arc<TopicView>>, ClientError> {
+        let mut topics = match topics {
+            None => self.wait(self.admin.list_topics(false))?,
+            Some(names) => {
+                let each = self.wait(self.admin.describe_topics(names))?;
+                each.into_iter().map(|(_, topic)| topic).collect::<Result<Vec<_>, _>>()?
+            }
+        };
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.dedup_by(|a, b| a.name == b.name);
+        Ok(topics)
+    }
+
+    /// Adds a topic with its configs and its partitions to the metadata, as far as that lacks them.
+    fn add_topic(&mut self, topic: &TopicView) -> Result<(), FetchedError> {
+        let id = match self.topics.get(&*topic.name) {
+            Some(known) => known.ids.1,
+            None => self.add_configs(topic)?,
+        };
+        let image = &mut self.copy.image;
+        let known = image.topic(&topic.name).map_or(0, |known| known.partitions.len());
+        for (index, partition) in (0..).zip(&topic.partitions).skip(known) {
+            image.apply(&MetadataRecord::Partition(PartitionRecord {
+                partition_id: index,
+                topic_id: id,
+                leader: self.node,
+                leader_epoch: partition.leader_epoch.max(0),
+                isr: vec![self.node],
+                replicas: vec![self.node],
+                directories: vec![Uuid::ZERO],
+                ..Default::default()
+            }))?;
+        }
+        let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
+        self.copy.replicas.insert(topic.name.to_string(), replicas);
+        Ok(())
+    }
+
+    /// Adds a new topic with its configs to the metadata, and returns its id.
+    fn add_configs(&mut self, topic: &TopicView) -> Result<Uuid, FetchedError> {
+        let described = self.wait(self.admin.describe_configs(&[Resource::Topic(topic.name.to_string())], false))?;
+        let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
+        self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
+        let mut added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
+        for (_, configs) in described {
+            for config in configs? {
+                let (name, value) = (&config.name, config.value.as_deref());
+                if name == key::DELETE_RETENTION_MS.name() {
+                    added.tombstone_ms = value.and_then(|value| value.parse().ok()).unwrap_or(u128::MAX);
+                }
+                if config.source == OF_TOPIC {
+                    self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
+                } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
+                    // The metadata always has this default, and it overrides the properties of the new brokers.
+                    self.copy.image.set_config((ResourceType::Broker, ""), name, value)?;
+                } else if let Some(value) = value {
+                    self.copy.note_default(name, value);
+                }
+            }
+        }
+        self.topics.insert(topic.name.to_string(), added);
+        Ok(id)
+    }
+
+    /// Copies the records up to the current high watermarks that the copy lacks. `before` has earlier high watermarks.
+    fn add_new_records(
+        &mut self,
+        topics: &[Arc<TopicView>],
+        before: &Offsets,
+        mask: &mut Option<Mask>,
+    ) -> Result<BTreeMap<TopicPartition, Found>, FetchedError> {
+        let ends = self.wait(offsets(self.admin, partitions(topics), LATEST))?;
+        let starts = self.wait(offsets(self.admin, partitions(topics), EARLIEST))?;
+        let mut all = BTreeMap::new();
+        for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
+            let Some(ids) = self.topics.get(&id.topic).map(|topic| topic.ids) else { continue };
+            let source = FetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
+            let part = Part { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
+            let found = self.add_partition(&part, start.min(end)..end, mask)?;
+            self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= found.has_gaps);
+            all.insert(part.id, found);
+        }
+        Ok(all)
+    }
+
+    /// Returns a sentence for each way in which the cluster may have overtaken a round.
+    fn overtaken(&self, found: &BTreeMap<TopicPartition, Found>) -> Result<Vec<String>, ClientError> {
+        let compacted = found.iter().filter(|(_, found)| found.has_gaps).map(|(id, _)| id.clone());
+        let ends = self.wait(offsets(self.admin, compacted.collect(), LATEST))?;
+        let grown = ends.iter().filter(|(id, end)| self.copy.ends.get(*id) < Some(*end)).map(|(id, _)| id);
+        let ended: BTreeSet<&ProducerId> = found.values().flat_map(|found| &found.ended).collect();
+        let is_torn = |found: &Found| found.open.difference(&found.ended).any(|producer| ended.contains(producer));
+        let torn = found.iter().filter(|(_, found)| is_torn(found)).map(|(id, _)| id);
+        let causes: [(Vec<_>, _); 2] = [
+            (grown.collect(), "keys that were written again and compacted while it was taken"),
+            (torn.collect(), "records of a transaction that ended while it was taken"),
+        ];
+        let note = |(ids, what): (Vec<&TopicPartition>, &str)| {
+            format!("in {}, the snapshot may lack {what}", listed(ids.iter().map(ToString::to_string)))
+        };
+        Ok(causes.into_iter().filter(|(ids, _)| !ids.is_empty()).map(note).collect())
+    }
+
+    /// Copies the schemas that were registered meanwhile, so that the copy has that of each record. If only other topics are
+    /// copied, notes that.
+    fn add_schemas(&mut self, is_whole: bool, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
+        let described = self.wait(self.admin.describe_topics(&[SCHEMAS_TOPIC.to_owned()]))?;
+        let Some((_, Ok(topic))) = described.into_iter().next() else { return Ok(()) };
+        if !is_whole && !self.topics.contains_key(SCHEMAS_TOPIC) {
+            self.copy.notes.push(format!(
+                "the snapshot lacks the topic {SCHEMAS_TOPIC}: if values have schema ids, add it to the topics, because a new \
+                 schema would get one of these ids"
+            ));
+            return Ok(());
+        }
+        self.add_topic(&topic)?;
+        self.add_new_records(&[topic], &Offsets::new(), mask).map(drop)
+    }
+
+    /// Copies those of these offsets that the copy lacks. If retention deletes records before they are read, the copy begins
+    /// at the new log start offset.
+    fn add_partition(
+        &mut self,
+        part: &Part,
+        offsets: Range<Offset>,
+        mask: &mut Option<Mask>,
+    ) -> Result<Found, FetchedError> {
+        let (id, dir) = (&part.id, self.copy.root.join(part.id.to_string()));
+        let copied = self.copy.ends.get(id).copied();
+        let first = copied.map_or(offsets.start, |_| self.copy.starts.get(id).copied().unwrap_or(0));
+        let start = copied.unwrap_or(first);
+        let (mut log_start, mut range) =
+            (first, PartitionRange { partition: id.partition, start, end: offsets.end.max(start) });
+        let found = loop {
+            match self.add_records(part, range, mask) {
+                Err(FetchedError::Scan(ScanError::Gone { log_start: now, .. })) if now.min(range.end) > range.start => {
+                    self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
+                    self.copy.ends.remove(id);
+                    range.start = now.min(range.end);
+                    log_start = range.start;
+                }
+                added => break added?,
+            }
+        };
+        self.copy.notes.extend((log_start > first).then(|| deleted_meanwhile(id, first..log_start)));
+        self.copy.starts.extend((log_start > 0).then(|| (id.clone(), log_start)));
+        Ok(found)
+    }
+
+    /// Copies these records of a partition.
+    fn add_records(
+        &mut self,
+        Part { source, id: partition, topic_id, recent }: &Part,
+        range: PartitionRange,
+        mask: &mut Option<Mask>,
+    ) -> Result<Found, FetchedError> {
+        let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;
+        let (mut last_producer, mut found) = (-1, Found { next: range.start, ..Found::default() });
+        log.set_topic_id(*topic_id)?;
+        let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
+        while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
+            for batch in batches(&chunk.batches) {
+                let fail = |offset: Offset, problem: String| FetchedError::Record {
+                    partition: partition.clone(),
+                    offset,
+                    problem,
+                };
+                let batch = batch.map_err(|error: BatchError| fail(log.log_end_offset(), error.to_string()))?;
+                let offset = batch.base_offset();
+                if offset >= range.end {
+                    break;
+                }
+                if log.log_end_offset() == 0 && offset > 0 {
+                    log.truncate_fully_and_start_at(offset, self.now)?;
+                }
+                found.add(&batch, *recent);
+                last_producer = batch.producer_id().max(last_producer);
+                let bytes = match mask {
+                    Some(mask) if !batch.is_control() => {
+                        mask.apply(&partition.topic, &batch).map_err(|(offset, problem)| fail(offset, problem))?
+                    }
+                    _ => Bytes::copy_from_slice(batch.as_bytes()),
+                };
+                let appended = log.append_as_follower(bytes, self.now);
+                appended.map_err(|error: AppendError| fail(offset, error.to_string()))?;
+            }
+        }
+        if log.log_end_offset() == 0 && range.end > 0 {
+            // Its records were deleted, and the next one must not get their offsets.
+            log.truncate_fully_and_start_at(range.end, self.now)?;
+        }
+        log.close_unsynced(self.now)?;
+        if log.log_end_offset() < range.end {
+            // Compaction has removed its last records. The name of an empty segment keeps the log end offset.
+            let path = log.dir().join(format!("{:020}.log", range.end));
+            self.fs.open(&path, OpenMode::Create).map_err(CopyError::file(&path))?;
+        }
+        self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
+        self.copy.ends.insert(partition.clone(), log.log_end_offset().max(range.end));
+        let open = log.producers().describe().into_iter().filter(|(_, entry)| entry.current_txn_first_offset.is_some());
+        Ok(Found {
+            open: open.map(|(id, _)| id).collect(),
+            has_gaps: found.has_gaps || found.next < range.end,
+            ..found
+        })
+    }
+}
+
+/// Waits until the transactions whose commit has begun have their markers, because their producers count them as committed.
+/// Returns a sentence if some do not get them in time.
+async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> {
+    let (clock, states) = (&admin.network().connector().clock, ["PrepareCommit".to_owned()]);
+    let committing = async || match admin.list_transactions(&states, &[]).await {
+        Err(ClientError::UnsupportedVersion { .. }) => Ok(Vec::new()),
+        listed => listed,
+    };
+    let (mut waiting, deadline) = (committing().await?, clock.monotonic() + admin.timeout());
+    while let Some(first) = waiting.first() {
+        if clock.monotonic() >= deadline {
+            return Ok(Some(format!(
+                "the snapshot may lack records of transaction {}: its commit has not ended",
+                first.id
+            )));
+        }
+        clock.sleep(REST).await;
+        let still = committing().await?;
+        waiting.retain(|transaction| still.contains(transaction));
+    }
+    Ok(None)
+}
+
+/// Returns all partitions of these topics.
+fn partitions(topics: &[Arc<TopicView>]) -> Vec<TopicPartition> {
+    let each = topics.iter().flat_map(|topic| (0..).zip(&topic.partitions).map(|(index, _)| (&*topic.name, index)));
+    each.map(|(topic, index)| TopicPartition::new(topic, index)).collect()
+}
+
+/// Returns the log start offsets or the high watermarks of all these partitions.
+async fn offsets(admin: &Admin, partitions: Vec<TopicPartition>, which: Timestamp) -> Result<Offsets, ClientError> {
+    let found = admin.list_offsets(&partitions.iter().map(|id| (id.clone(), which)).collect::<HashMap<_, _>>()).await?;
+    let offset = |id: TopicPartition| match found.get(&id) {
+        Some(found) => Ok((id, found.offset)),
+        None => Err(ClientError::timeout(format!("the offsets of {id}"), admin.timeout())),
+    };
+    partitions.into_iter().map(offset).collect()
+}

@@ -1,0 +1,286 @@
+//! The levels of this process's log, which can change while it runs.
+//!
+//! A logger is a part of the code by its path, such as `strandline::replica`. It has the level of the longest path that
+//! it begins with, and otherwise that of `root`. Users write these names in their settings, so they do not follow the
+//! crates: [`logger_of`] translates.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, RwLock};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets, filter_fn};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter, time};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
+
+/// The logger of all code without a level of its own.
+pub const ROOT: &str = "root";
+
+/// Each part of this library that logs.
+pub const PARTS: &[&str] = &[
+    "arrow",
+    "broker",
+    "client",
+    "cluster",
+    "common",
+    "controller",
+    "coordinator",
+    "log",
+    "replica",
+    "security",
+    "server",
+    "snapshot",
+    "tiered",
+];
+
+/// The modules whose logger is not named after their crate.
+const RENAMED: [(&str, &str); 11] = [
+    ("strandline_admin::doctor", "strandline::client::doctor"),
+    ("strandline_admin", "strandline::client::admin"),
+    ("strandline_network", "strandline::client"),
+    ("strandline_python_source", "_strandline::source"),
+    ("strandline_scan::store::joined", "strandline::tiered::joined"),
+    ("strandline_scan::store", "strandline::tiered::scan"),
+    ("strandline_scan", "strandline::arrow"),
+    ("strandline_connection", "strandline::client::connection"),
+    ("strandline_console::http", "strandline::common::http"),
+    ("strandline_iceberg_sink::external_catalog", "strandline::broker::tables::outside"),
+    ("strandline_iceberg_sink", "strandline::broker::tables"),
+];
+
+/// Returns the logger of a `tracing` target: `strandline::replica::fetcher` for `strandline_replica::fetcher`.
+pub fn logger_of(target: &str) -> String {
+    let mut names = RENAMED.iter().chain(&[("strandline_", "strandline::")]);
+    let renamed = names.find_map(|(module, logger)| Some(format!("{logger}{}", target.strip_prefix(module)?)));
+    renamed.unwrap_or_else(|| target.to_owned())
+}
+
+/// Hides openraft's log lines, which repeat our own. A user's directive for it takes precedence, because the last one
+/// counts.
+const QUIET: &str = "openraft=off";
+
+/// A level by its name in Kafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Level(&'static str, LevelFilter);
+
+const LEVELS: [Level; 6] = [
+    // No message is fatal.
+    Level("FATAL", LevelFilter::OFF),
+    Level("ERROR", LevelFilter::ERROR),
+    Level("WARN", LevelFilter::WARN),
+    Level("INFO", LevelFilter::INFO),
+    Level("DEBUG", LevelFilter::DEBUG),
+    Level("TRACE", LevelFilter::TRACE),
+];
+
+impl Level {
+    /// Returns the level with this name.
+    ///
+    /// # Errors
+    /// The names that there are.
+    pub fn named(name: &str) -> Result<Level, String> {
+        let found = LEVELS.into_iter().find(|level| level.0 == name);
+        found.ok_or_else(|| LEVELS.map(|level| level.0).join(", "))
+    }
+
+    /// Returns its name.
+    pub fn name(self) -> &'static str {
+        self.0
+    }
+
+    fn of(filter: LevelFilter) -> Level {
+        LEVELS.into_iter().find(|level| level.1 == filter).unwrap_or(LEVELS[0])
+    }
+}
+
+/// The levels of a log.
+struct Levels {
+    /// The directives with which the process was started.
+    given: String,
+    /// The levels that were set since.
+    set: Mutex<BTreeMap<String, Level>>,
+    /// What follows from both.
+    filter: RwLock<Targets>,
+}
+
+static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<Levels>> = OnceLock::new();
+
+/// Starts the log on stderr with these directives, such as `info,strandline::replica=debug`. If the process already has a
+/// log, that one stays, and its levels cannot change.
+///
+/// # Errors
+/// A directive is wrong.
+pub fn start(directives: &str, has_colours: bool) -> Result<(), ParseError> {
+    let levels = Levels::new(directives)?;
+    if tracing::subscriber::set_global_default(levels.log(std::io::stderr, has_colours)).is_ok() {
+        LEVELS_OF_THIS_PROCESS.get_or_init(|| levels);
+    }
+    Ok(())
+}
+
+fn parse(directives: &str) -> Result<Targets, ParseError> {
+    directives.split(',').map(str::trim).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",").parse()
+}
+
+/// A line of the log: time, level, logger, message and fields.
+struct Line;
+
+impl<S, N> FormatEvent<S, N> for Line
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let (level, logger) = (*event.metadata().level(), logger_of(event.metadata().target()));
+        let colour = match level {
+            tracing::Level::ERROR => "\x1b[31m",
+            tracing::Level::WARN => "\x1b[33m",
+            tracing::Level::INFO => "\x1b[32m",
+            _ => "\x1b[34m",
+        };
+        let [dim, colour, plain] = if line.has_ansi_escapes() { ["\x1b[2m", colour, "\x1b[0m"] } else { [""; 3] };
+        write!(line, "{dim}")?;
+        time::SystemTime.format_time(&mut line)?;
+        write!(line, "{plain} {colour}{:>5}{plain} {dim}{logger}:{plain} ", level.as_str())?;
+        context.format_fields(line.by_ref(), event)?;
+        writeln!(line)
+    }
+}
+
+/// Returns each logger with its level. There are none if the log belongs to the program that started the broker.
+pub fn all() -> BTreeMap<String, Level> {
+    LEVELS_OF_THIS_PROCESS.get().map(|levels| levels.all()).unwrap_or_default()
+}
+
+/// Sets the levels of loggers; `None` restores the level with which the process was started.
+pub fn set(changes: Vec<(String, Option<Level>)>) {
+    if let Some(levels) = LEVELS_OF_THIS_PROCESS.get() {
+        levels.change(changes);
+    }
+}
+
+impl Levels {
+    fn new(directives: &str) -> Result<Arc<Levels>, ParseError> {
+        let given = format!("{QUIET},{directives}");
+        Ok(Arc::new(Levels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
+    }
+
+    /// Returns a log with these levels.
+    fn log<W>(self: &Arc<Self>, writer: W, has_colours: bool) -> impl Subscriber + Send + Sync + use<W>
+    where
+        W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+    {
+        let levels = self.clone();
+        // It runs once for each place that logs: `tracing` caches the answer.
+        let filter =
+            filter_fn(move |place| levels.filter.read().would_enable(&logger_of(place.target()), place.level()));
+        let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(Line);
+        tracing_subscriber::registry().with(lines).with(filter)
+    }
+
+    fn all(&self) -> BTreeMap<String, Level> {
+        // Filters of spans are no loggers.
+        let directives =
+            self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
+        let given = directives.filter_map(|part| match part.trim().split_once('=') {
+            Some((path, level)) => Some((path.to_owned(), Level::of(level.parse().ok()?))),
+            None => match part.trim().parse::<LevelFilter>() {
+                Ok(level) => Some((ROOT.to_owned(), Level::of(level))),
+                Err(_) => Some((part.trim().to_owned(), Level::of(LevelFilter::TRACE))),
+            },
+        });
+        let mut own: BTreeMap<String, Level> = BTreeMap::from([(ROOT.to_owned(), Level::of(LevelFilter::ERROR))]);
+        own.extend(given.filter(|(path, _)| !path.is_empty()));
+        own.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
+        let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
+        let mut all = own.clone();
+        for path in parts {
+            let nearest = own.iter().filter(|(known, _)| path.starts_with(known.as_str()));
+            let level = nearest.max_by_key(|(known, _)| known.len()).map_or(own[ROOT], |(_, level)| *level);
+            all.insert(path, level);
+        }
+        all
+    }
+
+    fn change(&self, changes: Vec<(String, Option<Level>)>) {
+        let mut set = self.set.lock();
+        for (logger, level) in changes {
+            match level {
+                Some(level) => set.insert(logger, level),
+                None => set.remove(&logger),
+            };
+        }
+        let directive = |(logger, level): (&String, &Level)| match logger.as_str() {
+            ROOT => format!(",{}", level.1),
+            path => format!(",{path}={}", level.1),
+        };
+        let directives: String = set.iter().map(directive).collect();
+        // Each directive was checked, or is made of a known logger and a known level.
+        if let Ok(filter) = parse(&format!("{}{directives}", self.given)) {
+            *self.filter.write() = filter;
+            tracing::callsite::rebuild_interest_cache();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use tracing::subscriber::with_default;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Written(Mutex<Vec<u8>>);
+
+    impl io::Write for &Written {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    // One test, because `tracing` has one cache for all threads.
+    #[test]
+    fn loggers_filter_and_name_the_lines() {
+        let levels = Levels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
+        let written = Arc::new(Written::default());
+        let level = |logger: &str| levels.all()[logger].name();
+        let named = |name| Some(Level::named(name).unwrap());
+        let lines = || {
+            tracing::debug!(target: "strandline_replica::fetcher", node = 1, "a");
+            tracing::info!(target: "strandline_server", "b");
+            tracing::info!(target: "strandline_iceberg_sink::fill", "c");
+            let text = String::from_utf8(std::mem::take(&mut written.0.lock())).unwrap();
+            text.lines().map(|line| line.split_once("Z ").unwrap().1.to_owned()).collect::<Vec<_>>()
+        };
+        let [a, b, c] = [
+            "DEBUG strandline::replica::fetcher: a node=1",
+            " INFO strandline::server: b",
+            " INFO strandline::broker::tables::fill: c",
+        ];
+        with_default(levels.log(written.clone(), false), || {
+            assert_eq!((level("strandline::replica"), level("strandline::server")), ("DEBUG", "WARN"));
+            assert_eq!(lines(), [a, c]);
+            levels.change(vec![("strandline::replica".to_owned(), named("FATAL")), (ROOT.to_owned(), named("INFO"))]);
+            assert_eq!((level("strandline::replica"), level("strandline::server")), ("FATAL", "INFO"));
+            assert_eq!(lines(), [b, c]);
+            levels.change(vec![("strandline::replica".to_owned(), None), (ROOT.to_owned(), None)]);
+            assert_eq!(lines(), [a, c]);
+        });
+    }
+
+    #[test]
+    fn a_level_has_its_name_in_kafka() {
+        assert_eq!(Level::named("WARN").unwrap().1, LevelFilter::WARN);
+        assert_eq!(Level::named("warn").unwrap_err(), "FATAL, ERROR, WARN, INFO, DEBUG, TRACE");
+    }
+}
