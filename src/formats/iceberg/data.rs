@@ -9,7 +9,7 @@ use arrow_array::{
     new_null_array,
 };
 use arrow_cast::cast;
-use arrow_schema::{ArrowError, DataType, FieldRef, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, SchemaRef};
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -18,6 +18,8 @@ use parquet::basic::{Compression, ConvertedType, Encoding, Type as Physical, Zst
 use parquet::file::metadata::ParquetMetaData;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::schema::types::ColumnPath;
+use strandline_columns::encoder::Encoder;
+use strandline_json::write::Style;
 
 use super::manifest::{ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
@@ -213,23 +215,22 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
             Ok(Arc::new(MapArray::try_new(pair.clone(), ends, pairs, nulls, *sorted)?))
         }
         (DataType::Utf8, own) if own.is_nested() && is_untyped(own) => {
-            Ok(Arc::new((0..array.len()).map(|row| untyped_json(array, row)).collect::<StringArray>()))
+            Ok(Arc::new(as_json(array).map_err(ArrowError::JsonError)?))
         }
         _ => cast(array, kind),
     }
 }
 
-/// Returns a cell of such a type as JSON, unless it is null.
-fn untyped_json(array: &ArrayRef, row: usize) -> Option<String> {
-    if let Some(lists) = array.as_list_opt::<i32>().filter(|it| it.is_valid(row)) {
-        let items = lists.value(row);
-        let items: Vec<_> =
-            (0..items.len()).map(|at| untyped_json(&items, at).unwrap_or_else(|| "null".into())).collect();
-        return Some(format!("[{}]", items.join(",")));
-    }
-    let names = array.as_struct_opt().filter(|it| it.is_valid(row))?.column_names();
-    let fields: Vec<_> = names.into_iter().map(|name| format!("{}:null", serde_json::Value::from(name))).collect();
-    Some(format!("{{{}}}", fields.join(",")))
+/// Returns the JSON of each cell that is not null.
+fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
+    let field = Field::new("", array.data_type().clone(), true);
+    let encoder = Encoder::new(&field, array, Style::Value.into()).ok_or("a column has a type that JSON lacks")?;
+    let text = |row| {
+        let mut json = Vec::new();
+        encoder.write(row, &mut json)?;
+        Ok(array.is_valid(row).then(|| String::from_utf8_lossy(&json).into_owned()))
+    };
+    (0..array.len()).map(text).collect()
 }
 
 /// Writes the rows of several data files to new ones, with the current columns.
