@@ -39,4 +39,3 @@ mod throttle;
 mod transactions;
 mod waits;
 mod wire;
-mod wording;

@@ -152,7 +152,7 @@ fn check_rules(source: &Source, wrong: &mut Vec<String>) {
     }
 }
 
-pub(crate) fn rust_files(folder: &Path, files: &mut Vec<PathBuf>) {
+fn rust_files(folder: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && !path.ends_with("fuzz/target") {
