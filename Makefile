@@ -32,7 +32,7 @@ PY := python tests notebooks packaging
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
-RELEASE := 441a07b
+RELEASE := bd58c52
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
@@ -48,9 +48,9 @@ pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadf
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-demo: $(VENV)/quick/.complete ## send a year of flights through three brokers, of which one is killed half way
+demo: $(INSTALLED) ## send a year of flights through three brokers, of which one is killed half way
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
-	$(VENV)/quick/bin/strandline demo --brokers 3
+	$(BIN)/strandline demo --brokers 3
 
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
 test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and Python
@@ -86,7 +86,7 @@ soak: TIMEOUT := 7200
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) peers ## run what is too long for CI: many seeds, long faults, other systems
 	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
-	$(MAKE) --no-print-directory --keep-going demo doc macos windows test-portable licenses workflows || status=1; exit $$status
+	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages of test-peers with apt-get, as root; WINE=1 adds those of wheel-windows
 	tests/install.sh system $(if $(WINE),wine)
@@ -100,11 +100,13 @@ kcat chromium: setup
 wine: WINE := 1
 wine: setup
 
-verify: $(TOOLS) ## check the format, lints, Python types and the lock file of the fuzz targets
+verify: $(TOOLS) ## check the format, lints, Python types, each set of features, and the lock file of the fuzz targets
 	cargo fmt --check && rustfmt --edition 2024 --check $(API_FILES)
 	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
+	for features in '' --no-default-features; do \
+	  PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
 
 doc: $(BUILDER) ## build the documentation of the crates, and check its links
@@ -156,13 +158,11 @@ $(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BU
 $(DUCKDB): $(BUILDER)
 	$(BIN)/python -m pip install -q --upgrade --target $(@D) --group duckdb-iceberg && touch $@
 
-# Without optimization, the wheel of the tests shares what is compiled with the Rust tests. WHEEL=pip tests the optimized one.
+# This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
+# tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.
+$(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
 $(INSTALLED): $(BUILDER) $(SOURCES)
-	tests/install.sh wheel $(VENV) $(LOCKED) $(if $(WHEEL),--profile $(WHEEL),--profile dev --features test-util) && touch $@
-
-# The wheel of the demo compiles fastest, because it lacks Iceberg tables and what the tests need.
-$(VENV)/quick/.complete: $(BUILDER) $(SOURCES)
-	tests/install.sh wheel $(@D) $(LOCKED) --profile demo --no-default-features && touch $@
+	$(BIN)/python -m pip install -q --no-compile '.[frames,demo]' duckdb -C build-args='$(BUILD_ARGS)' && touch $@
 
 $(RELEASED):
 	tests/install.sh released $(RELEASE) $@

@@ -2,7 +2,6 @@
 # Installs what the targets of the Makefile need. Only `system` installs anything outside the checkout.
 #
 #   install.sh venv                  the virtual environment, with what builds a wheel
-#   install.sh wheel VENV OPTION...  a wheel that maturin builds with these options, with the extra `demo`
 #   install.sh released COMMIT FILE  the binary of an earlier commit
 #   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
 #   install.sh system [wine]         Debian's packages
@@ -17,19 +16,6 @@ venv() {
   [ -x $bin/python ] || "${PYTHON:-python3}" -m venv .venv
   $bin/python -m pip install -q 'pip>=25.1'
   $bin/python -m pip install -q --group build
-}
-
-wheel() {
-  local venv=$1 wheels=$1/wheels
-  shift
-  [ -e "$venv/pyvenv.cfg" ] || $bin/python -m venv --without-pip "$venv"
-  rm -rf "$wheels"
-  # The wheel is installed at once, so compressing it would only take time.
-  $bin/maturin build "$@" --interpreter $bin/python --compression-method stored --out "$wheels"
-  local file=("$wheels"/*.whl)
-  $bin/python -m pip --python "$venv" install -q --force-reinstall --no-deps "$file"
-  $bin/python -m pip --python "$venv" install -q --no-compile "$file[demo]"
-  rm -r "$wheels"
 }
 
 released() {
@@ -102,6 +88,6 @@ system() {
 }
 
 case ${1:-} in
-  venv | wheel | released | peers | system) "$@" ;;
-  *) sed -n '2,8s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
+  venv | released | peers | system) "$@" ;;
+  *) sed -n '2,7s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
 esac
