@@ -88,12 +88,13 @@ impl ShareSessions {
         if epoch == LAST {
             return Ok(Accepted { member, partitions: Vec::new() });
         }
-        session.partitions.retain(|partition| !changes.forgotten.contains(partition));
         for partition in changes.added {
             if !session.partitions.contains(&partition) {
                 session.partitions.push(partition);
             }
         }
+        // A request that forgets a partition also lists it, if it acknowledges the last records of that partition.
+        session.partitions.retain(|partition| !changes.forgotten.contains(partition));
         // The partitions take turns.
         if !session.partitions.is_empty() {
             session.partitions.rotate_left(1);
@@ -207,7 +208,7 @@ mod tests {
         assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![(TOPIC, 0), (TOPIC, 1)]));
         assert_eq!(sessions.acknowledge("g", "a", 1), Ok(()));
         assert_eq!(fetch(1, Changes::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        let forgotten = Changes { forgotten: vec![(TOPIC, 0)], ..added(&[2, 3]) };
+        let forgotten = Changes { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
         assert_eq!(fetch(2, forgotten), Ok(vec![(TOPIC, 2), (TOPIC, 3), (TOPIC, 1)]));
         let waiter = Waiter::new();
         assert!(!sessions.is_overtaken("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
