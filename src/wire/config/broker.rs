@@ -194,6 +194,9 @@ keys! {
     DEFAULT_REPLICATION_FACTOR: Int = "default.replication.factor", (1), Any, Medium, Honoured;
     /// Whether a metadata request for a missing topic creates it, if the client allows that.
     AUTO_CREATE_TOPICS_ENABLE: Bool = "auto.create.topics.enable", (true), Any, High, Honoured;
+    /// Whether the metadata response that creates a topic already has it. With false it has UNKNOWN_TOPIC_OR_PARTITION, as
+    /// in Apache Kafka, and the client asks again. Only Strandline has this key.
+    AUTO_CREATE_TOPICS_WAIT: Bool = "auto.create.topics.wait", (true), Any, Low, Honoured;
     /// Whether topics may be deleted.
     DELETE_TOPIC_ENABLE: Bool = "delete.topic.enable", (true), Any, High, Honoured;
 

@@ -7,7 +7,8 @@
 //! Rules
 //!   all topics     version 0: an empty list; from 1: null. An empty list then returns the brokers only.
 //!   unknown topic  created, if both the client and `auto.create.topics.enable` allow it. The response contains the new
-//!                  topic, or LEADER_NOT_AVAILABLE if its creation is not finished
+//!                  topic, or LEADER_NOT_AVAILABLE if its creation is not finished. With `auto.create.topics.wait=false`
+//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka
 //!   internal topic created with its own settings; LEADER_NOT_AVAILABLE while there are too few brokers for it
 //!   unknown id     UNKNOWN_TOPIC_ID
 //!   permissions    Describe on each topic, and Create to create it: TOPIC_AUTHORIZATION_FAILED, the same whether the
@@ -34,6 +35,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::broker::AUTO_CREATE_TOPICS_WAIT;
 use strandline_metadata::Image;
 use strandline_metadata::image::{BrokerImage, PartitionImage, TopicImage};
 use strandline_metadata::plan::CreateTopic;
@@ -202,6 +204,9 @@ async fn one(
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(refusal) => return refuse(requested, refusal.code),
+    }
+    if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
+        return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let made = find(metadata, &name, context);
     made.unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE))
