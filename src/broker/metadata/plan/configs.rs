@@ -19,7 +19,15 @@ use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
 impl From<ConfigError> for Refusal {
     fn from(error: ConfigError) -> Refusal {
-        Refusal::new(ErrorCode::INVALID_CONFIG, error.to_string())
+        // Programs match the words with which Apache Kafka's messages begin.
+        let sentence = match &error {
+            ConfigError::Unknown { owner, .. } if owner.scope == Scope::Topic => {
+                format!("Unknown topic config name: {error}")
+            }
+            ConfigError::Invalid { key, value, .. } => format!("Invalid value {value} for configuration {key}: {error}"),
+            _ => error.to_string(),
+        };
+        Refusal::new(ErrorCode::INVALID_CONFIG, sentence)
     }
 }
 
@@ -157,7 +165,7 @@ pub(super) fn config_record(kind: ResourceType, name: &str, key: &str, value: Op
 }
 
 fn existing<'a>(image: &'a Image, name: &str) -> Result<&'a TopicImage, Refusal> {
-    let missing = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
+    let missing = || Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("The topic '{name}' does not exist."));
     image.topic(name).ok_or_else(missing)
 }
 

@@ -1,4 +1,6 @@
 //! Creating and deleting topics, and adding partitions.
+//!
+//! The refusals of common mistakes begin with Apache Kafka's words, because programs match them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +53,7 @@ impl CreateTopic {
 /// Creates a topic. Values that the request lacks come from `broker`'s configs.
 pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) -> Plan {
     topic_name::validate(&request.name)
-        .map_err(|sentence| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence))?;
+        .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
     if image.topic(&request.name).is_some() {
         return Err(Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{}' already exists.", request.name)));
     }
@@ -59,7 +61,7 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
         && let Some(other) = image.topics().find(|topic| topic_name::collide(&topic.name, &request.name))
     {
         let sentence = format!(
-            "topic '{}' collides with topic '{}': the names of metrics have '_' for '.'",
+            "topic '{}' collides with existing topic '{}': the names of metrics have '_' for '.'",
             request.name, other.name
         );
         return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
@@ -102,10 +104,11 @@ pub fn create_partitions(image: &Image, name: &str, count: i32, assignments: Opt
     let have = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
     if wanted <= have {
-        let sentence = format!(
-            "the new number of partitions of topic '{name}' is {count}: it must be more than \
-                                {have}"
-        );
+        let problem = match wanted == have {
+            true => format!("Topic already has {have} partition(s)"),
+            false => format!("The topic {name} currently has {have} partition(s); {count} would not be an increase"),
+        };
+        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {have}");
         return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, sentence));
     }
     let new = wanted - have;
@@ -185,8 +188,8 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
     let partitions = if request.partitions == -1 { broker.get(broker_key::NUM_PARTITIONS) } else { request.partitions };
     let partitions = usize::try_from(partitions).ok().filter(|count| *count > 0).ok_or_else(|| {
         let sentence = format!(
-            "{} partitions were requested for topic '{}': it must have at least \
-                                1",
+            "Number of partitions was set to an invalid non-positive value: {} partitions were requested for topic \
+             '{}', and it must have at least 1",
             request.partitions, request.name
         );
         Refusal::new(ErrorCode::INVALID_PARTITIONS, sentence)
@@ -197,7 +200,7 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
     };
     let factor = usize::try_from(factor).ok().filter(|count| *count > 0).ok_or_else(|| {
         let sentence = format!(
-            "replication factor {} was requested for topic '{}': it must be at least 1",
+            "Replication factor must be larger than 0: {} was requested for topic '{}'",
             request.replication_factor, request.name
         );
         Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
@@ -230,7 +233,10 @@ fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>
             true => String::new(),
             false => format!(" besides {cordoned:?}, which are cordoned (cordoned.log.dirs)"),
         };
-        let sentence = format!("a replication factor of {factor} is not possible: {there}{besides}");
+        let sentence = format!(
+            "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
+             reached because {there}{besides}"
+        );
         return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence));
     }
     let first = image.partitions();
