@@ -9,10 +9,11 @@ use strandline_config::ConfigError;
 use strandline_protocol::{ApiKey, DecodeError, EncodeError, ErrorCode};
 use strandline_record::BatchError;
 
-/// Returns the message about this error, followed by the general text of its code unless the message repeats that.
+/// Returns the message about this error with the name of its code. The code's general text, which may name another
+/// cause, is used only if there is no message.
 fn explanation(code: ErrorCode, message: Option<&str>) -> String {
     match message.filter(|text| !text.is_empty() && *text != code.message()) {
-        Some(text) => format!("{text} ({code})"),
+        Some(text) => format!("{text} ({})", code.name()),
         None => code.to_string(),
     }
 }
