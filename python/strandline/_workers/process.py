@@ -62,6 +62,8 @@ class Processor(Runner[Message]):
         self.ledger = Ledger()
         self.group_id: str | None = None
         self.committed: dict[TopicPartition, CommittedOffset] = {}
+        # The assigned partitions without a message so far for which the group has a committed offset.
+        self.placed: set[TopicPartition] = set()
         self.next_commit = time.monotonic() + INTERVAL
         self.has_begun = False
         self.closes = False
@@ -168,6 +170,7 @@ class Processor(Runner[Message]):
             await self._call(callback, partitions)
         finally:
             self.ledger.forget(names)
+            self.placed -= names
             self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
 
     async def _call(self, callback: Any, partitions: list[TopicPartition]) -> None:
@@ -228,10 +231,29 @@ class Processor(Runner[Message]):
         if time.monotonic() >= self.next_commit:
             # A transaction may have committed a message whose handler has not returned yet.
             ahead = {name for name, message in self.transacted.copy().items() if self.ledger.is_open(message)}
-            error = await self._commit(ahead)
+            error = await self._commit(ahead) or await self._commit_quiet_partitions()
             self.next_commit = time.monotonic() + INTERVAL
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
+
+    async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
+        """Commit the position of each partition without a commit or a message, so that a restart skips nothing."""
+        consumer, result = self.consumer, self.pool.result
+        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.placed]
+        # A partition has a lag after its first fetch. Before that, asking for its position would wait.
+        quiet = [name for name in quiet if consumer.lag(name) is not None]
+        if self.group_id is None or self.ledger.inbox or not quiet:
+            return None
+        try:
+            known = await result(consumer.committed(quiet))
+            if offsets := {name: await result(consumer.position(name)) for name in quiet if name not in known}:
+                await result(consumer.commit(offsets))
+        except errors.KafkaError as error:
+            if not error.retriable and not isinstance(error, REBALANCING):
+                raise
+            return error
+        self.placed.update(quiet)
+        return None
 
     async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
         """Commit what is done, except in these partitions. Returns the error if a later commit may succeed."""

@@ -7,7 +7,8 @@
 //! Without a group, each partition starts at its given offset, and new partitions are read from their first record.
 //! With a group, the group assigns the partitions; a partition starts at the committed offset, or at the given one if
 //! there is none. The offsets of a batch are committed when the next batch is requested, not before: after a failure in
-//! the middle of a batch, the batch is read again.
+//! the middle of a batch, the batch is read again. The start of a partition is committed too, so that a restart skips
+//! nothing in a partition that has had no record.
 //!
 //! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
 
@@ -296,24 +297,27 @@ impl Follow {
         }
     }
 
-    /// Sets the start offset of new partitions without a committed offset.
+    /// Sets the start offset of new partitions without a committed offset, which is also their first offset to commit.
     async fn place(&mut self) -> Result<(), ScanError> {
         if self.unplaced.is_empty() {
             return Ok(());
         }
         let committed = self.consumer.committed(&self.unplaced).await?;
+        let is_added = |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
+        let added: HashMap<_, _> = self.unplaced.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
+        let firsts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
         for name in std::mem::take(&mut self.unplaced) {
             if self.gathered.stays(&name, committed.contains_key(&name)) {
                 self.begun.insert(name.partition);
                 continue;
             }
             self.begun.remove(&name.partition);
-            match self.begins.get(&name.partition) {
-                Some(offset) => self.consumer.seek(&name, *offset)?,
-                None => self.consumer.seek_to_beginning(&[name])?,
-            }
+            let first = firsts.get(&name).map_or(0, |listed| listed.offset);
+            let offset = self.begins.get(&name.partition).copied().unwrap_or(first);
+            self.consumer.seek(&name, offset)?;
+            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
-        Ok(())
+        if self.commits { self.commit_quietly().await } else { Ok(()) }
     }
 
     async fn refresh(&self) {
