@@ -9,8 +9,10 @@ Each loop is written once, as a coroutine. With threads it never suspends, becau
 
 from __future__ import annotations
 
+import _thread
 import contextvars
 import logging
+import os
 import signal
 import threading
 import time
@@ -30,6 +32,8 @@ LOG = logging.getLogger("strandline")
 TICK = 0.1
 # How long the last commit may take after a second Ctrl-C, in seconds.
 GRACE = 5.0
+# How long a stop by SIGTERM may take in all, in seconds. Supervisors kill a process after 30.
+DEADLINE = 25.0
 
 # The control of the loop whose handler or callback is running.
 CURRENT: contextvars.ContextVar[Control | None] = contextvars.ContextVar("strandline_control", default=None)
@@ -80,6 +84,18 @@ class _Termination:
         self.controls: list[Control] = []
         self.has_arrived = False
 
+    def _keep_deadline(self, signalled: float) -> None:
+        """Abandon the handlers shortly before the deadline, and end the process at it, whatever it waits for."""
+        time.sleep(max(signalled + DEADLINE - GRACE - time.monotonic(), 0))
+        if self.controls:
+            self(signal.SIGTERM, None)
+        time.sleep(max(signalled + DEADLINE - time.monotonic(), 0))
+        if self.controls:
+            try:
+                LOG.warning("ending %g s after SIGTERM: work that is not committed is delivered again", DEADLINE)
+            finally:
+                os._exit(128 + signal.SIGTERM)
+
     def wait_for_threads(self) -> None:
         """Wait until the loops that the signal has stopped in other threads have ended."""
         while any(control.is_stopping and not control.is_abandoned for control in _IN_THREADS.copy()):
@@ -91,7 +107,10 @@ class _Termination:
                 control.abandon()
             else:
                 control.stop()
-        self.has_arrived = True
+        if not self.has_arrived:
+            self.has_arrived = True
+            # Unlike `threading.Thread`, this takes no lock that the interrupted code may hold.
+            _thread.start_new_thread(self._keep_deadline, (time.monotonic(),))
 
 
 def _after_fork() -> None:
