@@ -94,22 +94,20 @@ def is_orderly_call() -> bool:
         # This is a hook of `atexit`, or `sys.excepthook`.
         return has_program_returned()
     frame = sys._getframe() if is_main else None
-    while frame is not None:
-        if _is_signal_handler(frame):
-            return False
+    while frame is not None and not _is_signal_handler(frame):
         frame = frame.f_back
-    return True
+    return frame is None
 
 
 def _is_signal_handler(frame: FrameType) -> bool:
-    """Return whether Python has called this function for a signal: it then passes the frame that it has interrupted."""
+    """Return whether this may be a call for a signal: an argument is the interrupted frame, or was deleted."""
     import inspect
 
     if frame.f_back is None or (frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS):
         return False
     names, more, _, values = inspect.getargvalues(frame)
-    rest = values.get(more) if more else None
-    arguments = [*map(values.get, names), *(rest if isinstance(rest, tuple) else ())]
+    rest = values.get(more, (frame.f_back,)) if more else None
+    arguments = [*(values.get(name, frame.f_back) for name in names), *(rest if isinstance(rest, tuple) else ())]
     return any(argument is frame.f_back for argument in arguments)
 
 
