@@ -74,6 +74,10 @@ class Traffic:
                     self._note(row)
         return len(self._news) > known
 
+    def has_requests(self) -> bool:
+        """Return whether the program has sent a request to the cluster of this run."""
+        return bool(self._requests)
+
     def _note(self, row: Request) -> None:
         self.has_transactions |= row.transactional_id is not None
         if row.fault:

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 TICK = 0.02
 _RESTARTS = 5
 _NEEDS_DONE = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
+_NEEDS_ADDRESS = "\nit has sent no request to this run's cluster: it must take the address from run.config"
 # The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
 _LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
 _AT_LINES = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
@@ -198,6 +199,7 @@ class Trial:
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
             advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
+            advice = advice if self.traffic.has_requests() else _NEEDS_ADDRESS
             raise _Stuck(f"it has made no progress for {rules.timeout:g} s", advice)
         if self._age > rules.longest:
             raise _Stuck(f"it has not finished after {rules.longest:g} s")
