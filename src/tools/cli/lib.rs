@@ -39,6 +39,7 @@ mod topics;
 mod transactions;
 mod users;
 mod voters;
+mod wrapped;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -59,7 +60,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a broker until SIGTERM or Ctrl-C
+    /// Run a broker until SIGTERM or Ctrl-C, or while a command runs
     Serve(serve::Serve),
     /// Write a cluster with TLS, users and access control: the settings, certificates and data dir of each node
     Init(init::Init),
@@ -116,6 +117,8 @@ enum Failure {
     Reported,
     /// The reader of stdout has exited, as `head` does. This is not an error.
     Unread,
+    /// The exit code of another program that was run.
+    Code(i32),
 }
 
 impl<E: fmt::Display> From<E> for Failure {
@@ -167,6 +170,7 @@ fn parse_and_run(args: Vec<OsString>) -> i32 {
     match done {
         Ok(()) | Err(Failure::Unread) => 0,
         Err(Failure::Reported) => 1,
+        Err(Failure::Code(code)) => code,
         Err(Failure::Sentence(sentence)) => {
             eprintln!("strandline: {sentence}");
             1

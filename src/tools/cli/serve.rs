@@ -1,4 +1,4 @@
-//! `strandline serve`: runs one broker until SIGTERM or Ctrl-C.
+//! `strandline serve`: runs one broker until SIGTERM or Ctrl-C, or for as long as a command runs.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Write};
@@ -11,7 +11,7 @@ use strandline_common::log_levels;
 use strandline_security::Secret;
 use tokio::runtime::Runtime;
 
-use super::{Failure, os};
+use super::{Failure, os, wrapped};
 
 /// The default address: only this machine can connect, because there is no authentication yet.
 const LISTEN: &str = "127.0.0.1:9092";
@@ -29,7 +29,7 @@ pub(super) struct Serve {
     /// Read KAFKA_* variables and CLUSTER_ID as the image apache/kafka does; they override the file
     #[arg(long, conflicts_with = "listen")]
     from_env: bool,
-    /// Folder of the records (log.dirs) [default: strandline-data]
+    /// Folder of the records (log.dirs) [default: strandline-data; with a command, a temporary folder]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free one [default: 127.0.0.1:9092]
@@ -39,16 +39,28 @@ pub(super) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
     /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline::replica=debug`
-    #[arg(long, value_name = "LEVEL", default_value = "info", env = "STRANDLINE_LOG")]
-    log_level: String,
+    /// [default: info; with a command, warn]
+    #[arg(long, value_name = "LEVEL", env = "STRANDLINE_LOG")]
+    log_level: Option<String>,
     /// Read the settings and further commands from stdin: for a parent that runs a cluster of processes
     #[arg(long, hide = true, conflicts_with_all = ["file", "overrides", "data_dir", "listen", "http"])]
     for_parent: bool,
+    /// A command to run once the broker answers, with KAFKA_BOOTSTRAP_SERVERS and, if there is a registry,
+    /// SCHEMA_REGISTRY_URL. The broker stops after it, and the exit code is the command's
+    #[arg(last = true, conflicts_with = "for_parent")]
+    command: Vec<OsString>,
 }
 
 impl Serve {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        log_levels::start(&self.log_level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        // `--` may also be what separates the options from the file.
+        if let ([word], None) = (self.command.as_slice(), &self.file)
+            && word.as_encoded_bytes().ends_with(b".properties")
+        {
+            self.file = self.command.pop().map(PathBuf::from);
+        }
+        let level = self.log_level.as_deref().unwrap_or(if self.command.is_empty() { "info" } else { "warn" });
+        log_levels::start(level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;
         let served = self.serve(&runtime);
         // A thread that waits for a hung disk must not keep the process alive.
@@ -81,10 +93,20 @@ impl Serve {
             settings.set(key, &value);
         }
         let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
+        let has_command = !self.command.is_empty();
+        let mut temporary = None;
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
             (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
+            (None, false) if has_command => {
+                let dir = temporary.insert(tempfile::TempDir::with_prefix("strandline-")?);
+                settings.set("log.dirs", &dir.path().display().to_string());
+                settings = settings.without_sync();
+            }
             (None, false) => settings.set("log.dirs", "strandline-data"),
             (None, true) => {}
+        }
+        if has_command && !settings.is_set("auto.create.topics.wait") {
+            settings.set("auto.create.topics.wait", "false");
         }
         match (&self.listen, settings.is_set("listeners")) {
             (Some(listen), _) => settings.set("listeners", &format!("PLAINTEXT://{listen}")),
@@ -108,9 +130,15 @@ impl Serve {
                 }
             };
             let broker = match RunningBroker::start_unless(stopped, settings).await {
+                Err(StartError::Stopped) if has_command => return Err("stopped before the command was run".into()),
                 Err(StartError::Stopped) => return Ok(()),
                 started => started?,
             };
+            if let [program, arguments @ ..] = self.command.as_slice() {
+                let ran = wrapped::run(program, arguments, &broker).await;
+                let stopped = broker.stop().await;
+                return ran.and(stopped.map_err(Failure::from));
+            }
             println!("strandline is ready at {}", broker.advertised().join(","));
             std::io::stdout().flush()?;
             let died = broker.died();

@@ -292,6 +292,7 @@ impl BoundBroker {
             broker.stop(false).await?;
             return Err(error);
         }
+        let schema_registry_url = registry.as_ref().map(ServiceServer::url);
         for service in registry.into_iter().chain(catalog) {
             service.start(&broker, &settings);
         }
@@ -301,7 +302,7 @@ impl BoundBroker {
             server.start(broker.clone(), settings.socket_clock.clone());
         }
         broker.create_first_topics(settings.first_topics).await;
-        Ok(RunningBroker::of(broker, (address, http_address), advertised))
+        Ok(RunningBroker { schema_registry_url, ..RunningBroker::of(broker, (address, http_address), advertised) })
     }
 }
 
@@ -349,6 +350,7 @@ pub struct RunningBroker {
     address: SocketAddr,
     http_address: Option<SocketAddr>,
     advertised: Vec<String>,
+    schema_registry_url: Option<String>,
     died: watch::Receiver<Option<String>>,
 }
 
@@ -364,7 +366,7 @@ impl RunningBroker {
         };
         let advertised = advertised.into_iter().map(joined).collect();
         let died = end_if_unfit(&broker);
-        let running = RunningBroker { broker, address, http_address, advertised, died };
+        let running = RunningBroker { broker, address, http_address, advertised, schema_registry_url: None, died };
         let (node, at) = (running.broker.node(), running.bootstrap_servers());
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
         running
@@ -415,6 +417,11 @@ impl RunningBroker {
     /// for other nodes.
     pub fn advertised(&self) -> &[String] {
         &self.advertised
+    }
+
+    /// Returns the URL of its schema registry, if it has one.
+    pub fn schema_registry_url(&self) -> Option<&str> {
+        self.schema_registry_url.as_deref()
     }
 
     /// Returns the broker itself.

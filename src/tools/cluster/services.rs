@@ -131,6 +131,12 @@ impl ServiceServer {
         Endpoint { port: self.address.port(), ..self.spec.endpoint.clone() }.to_string()
     }
 
+    /// Returns its URL, with the port that was bound.
+    pub(super) fn url(&self) -> String {
+        let endpoint = Endpoint { port: self.address.port(), ..self.spec.endpoint.clone() };
+        ListenerSpec { endpoint, ..self.spec.clone() }.url()
+    }
+
     /// Answers requests until the node's shutdown begins.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());

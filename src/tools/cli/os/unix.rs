@@ -1,11 +1,17 @@
 //! Linux and macOS.
 
+use std::convert::Infallible;
 use std::fs::{DirBuilder, File, OpenOptions};
+use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::ExitStatus;
+use std::task::Poll;
 
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use rustix::process::{self, Pid};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The program that opens a URL, and its first arguments.
@@ -26,6 +32,54 @@ pub(crate) fn interrupts() -> io::Result<Signal> {
 /// Listens for SIGTERM.
 pub(crate) fn terminations() -> io::Result<Signal> {
     signal(SignalKind::terminate())
+}
+
+/// The signals that a child process gets in place of this one.
+pub(crate) struct Forwarded(Vec<(process::Signal, Signal)>);
+
+impl Forwarded {
+    pub(crate) fn listen() -> io::Result<Forwarded> {
+        use process::Signal as S;
+        let listen = |number: S| Ok((number, signal(SignalKind::from_raw(number.as_raw()))?));
+        let all: io::Result<_> = [S::TERM, S::INT, S::HUP, S::QUIT, S::USR1, S::USR2].into_iter().map(listen).collect();
+        all.map(Forwarded)
+    }
+
+    /// Sends each signal to a child, except those of the keyboard: the terminal sends these to the child itself.
+    pub(crate) async fn pass_on(&mut self, pid: u32) -> Infallible {
+        poll_fn(|context| {
+            for (number, arrivals) in &mut self.0 {
+                while let Poll::Ready(Some(())) = arrivals.poll_recv(context) {
+                    if !([process::Signal::INT, process::Signal::QUIT].contains(number) && is_in_foreground()) {
+                        send(pid, *number);
+                    }
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+fn is_in_foreground() -> bool {
+    [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())].contains(&Ok(process::getpgrp()))
+}
+
+fn send(pid: u32, number: process::Signal) {
+    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+        // The child may have ended already.
+        let _ = process::kill_process(pid, number);
+    }
+}
+
+/// Asks a child process to end.
+pub(crate) fn terminate(pid: u32) {
+    send(pid, process::Signal::TERM);
+}
+
+/// Returns the exit code that a shell reports for a process.
+pub(crate) fn exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
 /// Returns whether the terminal of stderr shows colours.

@@ -1,10 +1,12 @@
 //! Windows.
 #![allow(unsafe_code)]
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::os::windows::io::AsRawHandle;
 use std::path::Path;
+use std::process::{Command, ExitStatus};
 
 use tokio::signal::windows::{
     CtrlBreak, CtrlC, CtrlClose, CtrlShutdown, ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown,
@@ -50,6 +52,30 @@ impl Terminations {
             event = self.2.recv() => event,
         }
     }
+}
+
+/// The signals that a child process gets in place of this one. The console sends them to the child itself.
+pub(crate) struct Forwarded;
+
+impl Forwarded {
+    pub(crate) fn listen() -> io::Result<Forwarded> {
+        Ok(Forwarded)
+    }
+
+    pub(crate) async fn pass_on(&mut self, _pid: u32) -> Infallible {
+        std::future::pending().await
+    }
+}
+
+/// Ends a child process.
+pub(crate) fn terminate(pid: u32) {
+    // The child may have ended already.
+    let _ = Command::new("taskkill").args(["/F", "/PID", &pid.to_string()]).output();
+}
+
+/// Returns the exit code of a process.
+pub(crate) fn exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or(1)
 }
 
 /// Turns on the colours of the console of stderr, and returns whether it has them.
