@@ -623,6 +623,11 @@ class Cluster(_Connected):
         Whether connections use TLS. The certificates are made for this cluster; `client_config` has what a client needs.
     users : dict of str to str, optional
         Users with their passwords. Clients must then log in, by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512.
+    protocols : list of str, optional
+        More listeners on free ports, among "PLAINTEXT", "SSL", "SASL_PLAINTEXT" and "SASL_SSL". `tls` and `users` choose
+        the main one. `client_config(protocol=...)` has what a client of each needs.
+    client_certificates : bool, default False
+        Whether the listener "SSL" demands a certificate. `client_config` has one for each of the users.
     acls : list of Acl, optional
         What the users may do; everything else is refused to them. The clients that the cluster itself creates may do
         everything. Without a list, so may the users.
@@ -670,6 +675,8 @@ class Cluster(_Connected):
         clock: Literal["system", "manual"] = "system",
         tls: bool = False,
         users: dict[str, str] | None = None,
+        protocols: Sequence[Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]] | None = None,
+        client_certificates: bool = False,
         acls: Sequence[Acl] | None = None,
         schema_registry: bool = False,
         iceberg: bool = False,
@@ -723,6 +730,7 @@ class Cluster(_Connected):
         style: Literal[
             "strandline", "librdkafka", "java", "aiokafka", "kafka-python", "schema-registry"
         ] = "strandline",
+        protocol: Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"] | None = None,
     ) -> dict[str, Any]:
         """Return the configuration with which a client connects to this cluster.
 
@@ -734,6 +742,8 @@ class Cluster(_Connected):
             The client that takes the result as it is: `connect(**config)`, `confluent_kafka.Producer(config)`, the
             properties of a Java client, `AIOKafkaProducer(**config)`, `KafkaProducer(**config)`, and
             `SchemaRegistryClient(config)` of `confluent_kafka.schema_registry`. `connect` takes each of the first five.
+        protocol : str, optional
+            One of the cluster's `protocols`, for a client of that listener; by default the main listener.
 
         Returns
         -------

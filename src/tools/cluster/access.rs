@@ -24,41 +24,90 @@ pub struct Access {
     pub authority: Option<String>,
     /// The users with their passwords, the cluster's own user first.
     pub users: Vec<(String, Secret)>,
+    /// The protocols of the listeners besides the main one.
+    pub further: Vec<SecurityProtocol>,
+    /// The certificate and the key of each user in PEM, if the listener SSL demands them.
+    certificates: Vec<(String, String, Secret)>,
+}
+
+/// What protects a new cluster.
+#[derive(Debug, Default)]
+pub struct Protection {
+    /// Whether its main listener has TLS.
+    pub has_tls: bool,
+    /// The users with their passwords. If there are any, clients of the main listener must log in.
+    pub users: Vec<(String, Secret)>,
+    /// The protocols of further listeners, each of which has the name of its protocol.
+    pub protocols: Vec<SecurityProtocol>,
+    /// Whether the listener SSL demands a certificate, whose common name is then the client's user.
+    pub has_client_certificates: bool,
 }
 
 impl Access {
     /// Returns access to a cluster without TLS and users.
     pub fn open() -> Access {
-        Access { protocol: SecurityProtocol::Plaintext, authority: None, users: Vec::new() }
+        Access { protocol: SecurityProtocol::Plaintext, authority: None, users: Vec::new(), further: Vec::new(), certificates: Vec::new() }
     }
 
-    /// Makes certificates for `host` if there is TLS, and sets the keys of the brokers. If there are users, clients must
-    /// log in.
+    /// Makes certificates for `host` if there is TLS, and sets the keys of the brokers.
     ///
     /// # Errors
-    /// A sentence about a user or the host.
-    pub fn protect(
-        settings: &mut BrokerSettings,
-        host: &str,
-        has_tls: bool,
-        users: Vec<(String, Secret)>,
-    ) -> Result<Access, String> {
+    /// A sentence about a user, a protocol or the host.
+    pub fn protect(settings: &mut BrokerSettings, host: &str, protection: Protection) -> Result<Access, String> {
+        let Protection { has_tls, users, protocols, has_client_certificates } = protection;
         let protocol = match (has_tls, users.is_empty()) {
-            (false, true) => return Ok(Access::open()),
+            (false, true) => SecurityProtocol::Plaintext,
             (true, true) => SecurityProtocol::Ssl,
             (false, false) => SecurityProtocol::SaslPlaintext,
             (true, false) => SecurityProtocol::SaslSsl,
         };
-        settings.set("inter.broker.listener.name", protocol.name());
-        let authority = has_tls.then(|| certify(settings, host)).transpose()?;
-        let mut access = Access { protocol, authority, users: Vec::new() };
+        let further = SecurityProtocol::ALL.into_iter().filter(|it| *it != protocol && protocols.contains(it));
+        let mut access = Access { protocol, further: further.collect(), ..Access::open() };
+        let all: Vec<SecurityProtocol> = access.protocols().collect();
+        if all != [SecurityProtocol::Plaintext] {
+            settings.set("inter.broker.listener.name", protocol.name());
+        }
         if !users.is_empty() {
             let own = Secret::new(format!("{:032x}", rand::random::<u128>()));
             access.users.push((OWN_USER.to_owned(), own));
             access.users.extend(users);
-            access.admit(settings)?;
+        }
+        for listener in all.iter().filter(|it| it.has_login()) {
+            access.admit(settings, *listener)?;
+        }
+        if has_client_certificates && !all.contains(&SecurityProtocol::Ssl) {
+            return Err("client_certificates needs the listener SSL: add protocols=['SSL']".to_owned());
+        }
+        if all.iter().any(|it| it.has_tls()) {
+            let authority = certify(settings, host)?;
+            if has_client_certificates {
+                access.demand_certificates(settings, &authority)?;
+            }
+            access.authority = Some(authority.certificate);
         }
         Ok(access)
+    }
+
+    /// Returns the protocols of all listeners, the main one first.
+    pub fn protocols(&self) -> impl Iterator<Item = SecurityProtocol> {
+        std::iter::once(self.protocol).chain(self.further.iter().copied())
+    }
+
+    /// Returns the certificate and the key with which a user connects to a listener, if that demands them. Without a
+    /// user, they are those of the cluster itself.
+    pub fn certificate(&self, protocol: SecurityProtocol, user: Option<&str>) -> Option<(&str, &Secret)> {
+        let found = self.certificates.iter().find(|(name, ..)| name == user.unwrap_or(OWN_USER));
+        found.filter(|_| protocol == SecurityProtocol::Ssl).map(|(_, certificate, key)| (certificate.as_str(), key))
+    }
+
+    fn demand_certificates(&mut self, settings: &mut BrokerSettings, ca: &CertificateAuthority) -> Result<(), String> {
+        settings.set("listener.name.ssl.ssl.client.auth", "required");
+        settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
+        for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
+            let (certificate, key) = ca.certify(user, names_of(""))?;
+            self.certificates.push((user.to_owned(), certificate, Secret::new(key)));
+        }
+        Ok(())
     }
 
     /// Lets brokers log in to controllers, if there are users. Call this after all other settings are made.
@@ -99,17 +148,21 @@ impl Access {
         self.users.iter().find(|(known, _)| known == user).map(|(_, password)| password)
     }
 
-    /// Returns the config keys of a client, for this user or without authentication.
-    pub fn client(&self, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
+    /// Returns the config keys of a client, of the listener with this protocol, for this user or without authentication.
+    pub fn client(&self, protocol: SecurityProtocol, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
         let mut pairs = Vec::new();
         let mut set = |key: &str, value: &str| pairs.push((key.to_owned(), value.to_owned()));
-        if self.protocol != SecurityProtocol::Plaintext {
-            set("security.protocol", self.protocol.name());
+        if protocol != SecurityProtocol::Plaintext {
+            set("security.protocol", protocol.name());
         }
-        if let Some(authority) = &self.authority {
+        if let Some(authority) = self.authority.as_ref().filter(|_| protocol.has_tls()) {
             set("ssl.truststore.certificates", authority);
         }
-        if let Some((user, password)) = user {
+        if let Some((certificate, key)) = self.certificate(protocol, user.map(|(user, _)| user)) {
+            set("ssl.keystore.certificate.chain", certificate);
+            set("ssl.keystore.key", key.reveal());
+        }
+        if let Some((user, password)) = user.filter(|_| protocol.has_login()) {
             set("sasl.mechanism", "PLAIN");
             set("sasl.username", user);
             set("sasl.password", password.reveal());
@@ -119,11 +172,14 @@ impl Access {
 
     /// Returns the config keys of the cluster's own clients.
     pub fn own_client(&self) -> Vec<(String, String)> {
-        self.client(self.users.first().map(|(user, password)| (user.as_str(), password)))
+        self.client(self.protocol, self.users.first().map(|(user, password)| (user.as_str(), password)))
     }
 
-    /// Sets the users of the listener, by every mechanism with passwords.
-    fn admit(&self, settings: &mut BrokerSettings) -> Result<(), String> {
+    /// Sets the users of a listener, by every mechanism with passwords.
+    fn admit(&self, settings: &mut BrokerSettings, protocol: SecurityProtocol) -> Result<(), String> {
+        if self.users.is_empty() {
+            return Err(format!("protocols has {protocol}, which needs users: pass users={{'app': 'secret'}}"));
+        }
         let mut options = String::new();
         for (index, (user, password)) in self.users.iter().enumerate() {
             let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
@@ -140,7 +196,7 @@ impl Access {
         }
         let own =
             self.users.first().map(|(user, password)| format!("username=\"{user}\" password={}", quoted(password)));
-        let listener = format!("listener.name.{}", self.protocol.name().to_ascii_lowercase());
+        let listener = format!("listener.name.{}", protocol.name().to_ascii_lowercase());
         settings.set("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512");
         settings.set("sasl.mechanism.inter.broker.protocol", "PLAIN");
         let modules = [
@@ -161,8 +217,8 @@ fn quoted(password: &Secret) -> String {
     format!("\"{}\"", password.reveal().replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Makes a CA and a certificate for this machine and `host`; returns the CA's certificate.
-fn certify(settings: &mut BrokerSettings, host: &str) -> Result<String, String> {
+/// Makes a CA and a certificate for this machine and `host`; returns the CA.
+fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAuthority, String> {
     let authority = CertificateAuthority::new("Strandline test CA", None)?;
     let mut names = names_of("");
     names.extend(names_of(host));
@@ -172,7 +228,7 @@ fn certify(settings: &mut BrokerSettings, host: &str) -> Result<String, String> 
     settings.set("ssl.keystore.certificate.chain", &certificate);
     settings.set("ssl.keystore.key", &key);
     settings.set("ssl.truststore.certificates", &authority.certificate);
-    Ok(authority.certificate)
+    Ok(authority)
 }
 
 #[cfg(test)]
@@ -182,7 +238,7 @@ mod tests {
     fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(Access, BrokerSettings), String> {
         let mut settings = BrokerSettings::new();
         let users = users.iter().map(|(user, password)| ((*user).to_owned(), Secret::new(*password))).collect();
-        Access::protect(&mut settings, "127.0.0.1", has_tls, users).map(|access| (access, settings))
+        Access::protect(&mut settings, "127.0.0.1", Protection { has_tls, users, ..Protection::default() }).map(|access| (access, settings))
     }
 
     #[test]

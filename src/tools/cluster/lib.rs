@@ -55,7 +55,7 @@ mod snapshots;
 mod tables;
 mod waits;
 
-pub use access::Access;
+pub use access::{Access, Protection};
 pub use console::LocalControl;
 pub use controlled::{ControlError, serve_for_parent};
 pub use faults::{InterruptedRequests, RefusedRequests};

@@ -253,7 +253,10 @@ impl LocalCluster {
             settings.set("log.dirs", &dir.to_string_lossy());
             settings.set("controller.listener.names", CONTROLLERS);
             let own = if port == 0 { 0 } else { port.saturating_add(position) };
-            settings.set("listeners", &listeners(&clients, host, own, 0));
+            // The first listener in the settings is the one that `host` and `port` describe.
+            let further = settings.get("listeners").unwrap_or_default().split(',').skip(1);
+            let further: String = further.map(|listener| format!(",{listener}")).collect();
+            settings.set("listeners", &format!("{clients}://{host}:{own}{further},{CONTROLLERS}://{host}:0"));
             let runner = Runner::new(&settings, id, &network, &changes);
             members.push(Member::new(id, settings, runner));
         }
@@ -327,6 +330,17 @@ impl LocalCluster {
     pub fn bootstrap_servers(&self) -> String {
         let all = self.members.iter().map(|member| member.bootstrap.lock().clone());
         all.filter(|addresses| !addresses.is_empty()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the addresses of all brokers on the listener with this name.
+    pub fn addresses_of(&self, name: &str) -> String {
+        let address = |member: &Member| {
+            let port = member.settings.get("listeners")?.split(',').find_map(|listener| {
+                Some(listener.strip_prefix(name)?.strip_prefix("://")?.rsplit_once(':')?.1)
+            })?;
+            Some(format!("{}:{port}", member.bootstrap.lock().rsplit_once(':')?.0))
+        };
+        self.members.iter().filter_map(address).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the URL of each broker's schema registry; empty if they have none.
@@ -515,10 +529,6 @@ pub(super) fn up(member: &Member) -> Result<(), LocalError> {
 async fn all<T, E>(futures: impl Iterator<Item = impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
     // Each future runs to its end, so that none leaves a broker half started.
     futures_util::future::join_all(futures).await.into_iter().collect()
-}
-
-fn listeners(name: &str, host: &str, clients: u16, controllers: u16) -> String {
-    format!("{name}://{host}:{clients},{CONTROLLERS}://{host}:{controllers}")
 }
 
 /// Returns the number of voters in a cluster of this size.

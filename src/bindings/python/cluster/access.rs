@@ -1,6 +1,6 @@
 //! The configuration with which the clients of other projects connect to a cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -8,6 +8,7 @@ use pyo3::types::PyDict;
 use strandline_cluster::Access;
 use strandline_config::listener::SecurityProtocol;
 use strandline_python_runtime::errors;
+use strandline_python_source::temporary::TemporaryDir;
 use strandline_security::Secret;
 
 /// Returns the user with the password; without a name, the first one.
@@ -25,6 +26,22 @@ fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a 
     }
 }
 
+/// Returns the protocol with this name, which must be one of `known`.
+pub(crate) fn protocol_named(name: &str, known: impl IntoIterator<Item = SecurityProtocol>) -> PyResult<SecurityProtocol> {
+    let known: Vec<SecurityProtocol> = known.into_iter().collect();
+    known.iter().copied().find(|protocol| protocol.name() == name).ok_or_else(|| {
+        let names: Vec<&str> = known.iter().map(|protocol| protocol.name()).collect();
+        errors::invalid(format!("the protocol is {name:?}: it must be one of {names:?}"))
+    })
+}
+
+/// Writes a certificate with its key to a file in a folder, for libraries that take them only from files.
+fn write_certificate(folder: &Path, (certificate, key): (&str, &Secret)) -> std::io::Result<PathBuf> {
+    let path = folder.join("client-certificate.pem");
+    std::fs::write(&path, format!("{certificate}{}", key.reveal()))?;
+    Ok(path)
+}
+
 /// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the CA in a
 /// file, which is in the cluster's data dir.
 pub(crate) fn registry_config<'py>(
@@ -36,7 +53,10 @@ pub(crate) fn registry_config<'py>(
 ) -> PyResult<Bound<'py, PyDict>> {
     let config = PyDict::new(py);
     config.set_item("url", url)?;
-    if let Some(authority) = &access.authority {
+    if let Some(certificate) = access.certificate(access.protocol, None) {
+        config.set_item("ssl.certificate.location", write_certificate(data_dir, certificate)?.to_string_lossy())?;
+    }
+    if let Some(authority) = access.authority.as_ref().filter(|_| access.protocol.has_tls()) {
         let path = data_dir.join("schema-registry-authority.pem");
         std::fs::write(&path, authority)?;
         config.set_item("ssl.ca.location", path.to_string_lossy())?;
@@ -47,22 +67,24 @@ pub(crate) fn registry_config<'py>(
     Ok(config)
 }
 
-/// Returns the configuration for a client of this style.
+/// Returns the configuration for a client of this style, on the listener with this protocol and these addresses.
 pub(crate) fn client_config<'py>(
     py: Python<'py>,
-    bootstrap: &str,
+    (listener, bootstrap): (SecurityProtocol, &str),
     access: &Access,
     user: Option<&str>,
     style: &str,
 ) -> PyResult<Bound<'py, PyDict>> {
-    let login = login(access, user)?;
+    let user = login(access, user)?;
+    let login = user.filter(|_| listener.has_login());
+    let certificate = access.certificate(listener, user.map(|(name, _)| name));
     let config = PyDict::new(py);
-    let protocol = access.protocol.name();
-    let authority = access.authority.as_deref();
+    let protocol = listener.name();
+    let authority = access.authority.as_deref().filter(|_| listener.has_tls());
     match style {
         "strandline" => {
             config.set_item("bootstrap_servers", bootstrap)?;
-            for (key, value) in access.client(login) {
+            for (key, value) in access.client(listener, user) {
                 config.set_item(key.replace('.', "_"), value)?;
             }
         }
@@ -71,6 +93,10 @@ pub(crate) fn client_config<'py>(
             config.set_item("security.protocol", protocol)?;
             if let Some(authority) = authority {
                 config.set_item("ssl.ca.pem", authority)?;
+            }
+            if let Some((certificate, key)) = certificate {
+                config.set_item("ssl.certificate.pem", certificate)?;
+                config.set_item("ssl.key.pem", key.reveal())?;
             }
             if let Some((user, password)) = login {
                 config.set_item("sasl.mechanism", "PLAIN")?;
@@ -85,6 +111,11 @@ pub(crate) fn client_config<'py>(
                 config.set_item("ssl.truststore.type", "PEM")?;
                 config.set_item("ssl.truststore.certificates", authority)?;
             }
+            if let Some((certificate, key)) = certificate {
+                config.set_item("ssl.keystore.type", "PEM")?;
+                config.set_item("ssl.keystore.certificate.chain", certificate)?;
+                config.set_item("ssl.keystore.key", key.reveal())?;
+            }
             if let Some((user, password)) = login {
                 let password = password.reveal().replace('\\', "\\\\").replace('"', "\\\"");
                 let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
@@ -95,13 +126,17 @@ pub(crate) fn client_config<'py>(
         }
         "aiokafka" | "kafka-python" => {
             config.set_item("bootstrap_servers", bootstrap)?;
-            if access.protocol != SecurityProtocol::Plaintext {
+            if listener != SecurityProtocol::Plaintext {
                 config.set_item("security_protocol", protocol)?;
             }
             if let Some(authority) = authority {
                 let trusted = PyDict::new(py);
                 trusted.set_item("cadata", authority)?;
                 let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
+                if let Some(certificate) = certificate {
+                    let folder = TemporaryDir::new()?;
+                    context.call_method1("load_cert_chain", (write_certificate(folder.path(), certificate)?,))?;
+                }
                 config.set_item("ssl_context", context)?;
             }
             if let Some((user, password)) = login {

@@ -21,7 +21,8 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, metrics_table};
+use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, Protection, metrics_table};
+use strandline_config::listener::SecurityProtocol;
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -94,6 +95,11 @@ const OF_EACH: [&str; 8] = [
 ///     Whether connections use TLS. The certificates are made for this cluster; `client_config` has what a client needs.
 /// users : dict of str to str, optional
 ///     Users with their passwords. Clients must then log in, by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512.
+/// protocols : list of str, optional
+///     More listeners on free ports, among "PLAINTEXT", "SSL", "SASL_PLAINTEXT" and "SASL_SSL". `tls` and `users` choose
+///     the main one. `client_config(protocol=...)` has what a client of each needs.
+/// client_certificates : bool, default False
+///     Whether the listener "SSL" demands a certificate. `client_config` has one for each of the users.
 /// acls : list of Acl, optional
 ///     What the users may do; everything else is refused to them. The clients that the cluster itself creates may do
 ///     everything. Without a list, so may the users.
@@ -184,7 +190,8 @@ impl Cluster {
     #[new]
     #[pyo3(signature = (
         data_dir=None, *, brokers=1, isolation="thread", listen="127.0.0.1:0", clock="system", tls=false, users=None,
-        acls=None, schema_registry=false, iceberg=false, from_snapshot=None, config=None, **configs
+        protocols=None, client_certificates=false, acls=None, schema_registry=false, iceberg=false, from_snapshot=None,
+        config=None, **configs
     ))]
     #[allow(clippy::too_many_arguments)]
     fn new(
@@ -196,6 +203,8 @@ impl Cluster {
         clock: &str,
         tls: bool,
         users: Option<BTreeMap<String, String>>,
+        protocols: Option<Vec<String>>,
+        client_certificates: bool,
         acls: Option<Vec<AclArgument>>,
         schema_registry: bool,
         iceberg: bool,
@@ -228,8 +237,16 @@ impl Cluster {
         settings.set("group.initial.rebalance.delay.ms", "0");
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
-        let access = Access::protect(&mut settings, host, tls, users.collect()).map_err(errors::invalid)?;
-        settings.set("listeners", &format!("{}://{listen}", access.protocol));
+        let protocols = protocols.iter().flatten().map(|name| access::protocol_named(name, SecurityProtocol::ALL));
+        let protection = Protection {
+            has_tls: tls,
+            users: users.collect(),
+            protocols: protocols.collect::<PyResult<_>>()?,
+            has_client_certificates: client_certificates,
+        };
+        let access = Access::protect(&mut settings, host, protection).map_err(errors::invalid)?;
+        let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
+        settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
         if schema_registry {
             settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
         }
@@ -364,6 +381,8 @@ impl Cluster {
     ///     The client that takes the result as it is: `connect(**config)`, `confluent_kafka.Producer(config)`, the
     ///     properties of a Java client, `AIOKafkaProducer(**config)`, `KafkaProducer(**config)`, and
     ///     `SchemaRegistryClient(config)` of `confluent_kafka.schema_registry`. `connect` takes each of the first five.
+    /// protocol : str, optional
+    ///     One of the cluster's `protocols`, for a client of that listener; by default the main listener.
     ///
     /// Returns
     /// -------
@@ -377,14 +396,17 @@ impl Cluster {
     /// ...     with sl.connect(**cluster.client_config("app")) as client:
     /// ...         print(client.create_topic("flights").name)
     /// flights
-    #[pyo3(signature = (user=None, *, style="strandline"))]
-    fn client_config<'py>(&self, py: Python<'py>, user: Option<&str>, style: &str) -> PyResult<Bound<'py, PyDict>> {
+    #[pyo3(signature = (user=None, *, style="strandline", protocol=None))]
+    fn client_config<'py>(&self, py: Python<'py>, user: Option<&str>, style: &str, protocol: Option<&str>) -> PyResult<Bound<'py, PyDict>> {
         let (brokers, source) = self.inner.get()?;
         if style == "schema-registry" {
             let url = self.schema_registry_url()?;
             return access::registry_config(py, &url, &brokers.access, user, &brokers.data_dir);
         }
-        access::client_config(py, &source.bootstrap(), &brokers.access, user, style)
+        let main = brokers.access.protocol;
+        let protocol = protocol.map_or(Ok(main), |name| access::protocol_named(name, brokers.access.protocols()))?;
+        let bootstrap = if protocol == main { source.bootstrap() } else { brokers.local.addresses_of(protocol.name()) };
+        access::client_config(py, (protocol, &bootstrap), &brokers.access, user, style)
     }
 
     /// The folder with the data, as a `pathlib.Path`; a temporary folder is deleted when the cluster is closed.
