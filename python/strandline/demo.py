@@ -18,7 +18,6 @@ import io
 import json
 import sys
 import threading
-import time
 import zipfile
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence, Sized
@@ -31,6 +30,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TextIO, TypeVar
 
 import strandline as sl
+from strandline._clock import monotonic
 
 if TYPE_CHECKING:
     import polars
@@ -139,12 +139,12 @@ class Step:
     what: str = ""
     records: int = 0
     size: int = 0
-    began: float = field(default_factory=time.perf_counter)
+    began: float = field(default_factory=monotonic)
     _drawn: float = 0.0
 
     def progress(self, done: int, total: int) -> None:
         """Draw the progress, at most ten times a second, and only on a terminal."""
-        now = time.perf_counter()
+        now = monotonic()
         if self.screen.live and now - self._drawn > 0.1:
             self._drawn = now
             self.screen.bar(self.name, done, total, now - self.began)
@@ -158,7 +158,7 @@ class Step:
 
     def summary(self) -> str:
         """Return the step's summary line."""
-        seconds = time.perf_counter() - self.began
+        seconds = monotonic() - self.began
         what = self.what or f"{self.records:,} records"
         size = f"{self.size / 1e6:7.1f} MB" if self.size else " " * 10
         rate = f"  {self.size / 1e6 / seconds:5.0f} MB/s {self.records / seconds:>11,.0f} /s" if self.size else ""
@@ -321,23 +321,23 @@ class Reading:
     def _share(self, consumer: sl.Consumer, index: int) -> None:
         # Neither consumer starts to read while the other is still joining the group.
         consumer.subscribe([TOPIC], on_assign=consumer.pause)
-        deadline = time.monotonic() + self.PATIENCE
+        deadline = monotonic() + self.PATIENCE
         while len(consumer.assignment()) != PARTITIONS // 2:
             consumer.poll(timeout=0.02)
-            if self.failures or time.monotonic() > deadline:
+            if self.failures or monotonic() > deadline:
                 raise DemoError(f"consumer {index + 1} did not get its share of the partitions")
 
     def _read(self, consumer: sl.Consumer, index: int) -> None:
         consumer.resume(consumer.assignment())
-        quiet = time.monotonic()
+        quiet = monotonic()
         while not self.check.complete and not self.failures:
             # Up to 500 messages at a time: with more, their objects leave the processor's cache before they are used.
             messages = consumer.poll(timeout=0.02)
             if messages:
-                quiet = time.monotonic()
+                quiet = monotonic()
                 self.counts[index] += len(messages)
                 self.check.take(messages)
-            elif time.monotonic() - quiet > self.PATIENCE:
+            elif monotonic() - quiet > self.PATIENCE:
                 raise DemoError(f"consumer {index + 1} got nothing for {self.PATIENCE:.0f} s")
 
 
@@ -411,7 +411,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
     several = arguments.brokers > 1
     through = f"{arguments.brokers} Kafka brokers" if several else "a Kafka broker"
     screen.line(f"A year of flights through {through} inside this process")
-    began = time.perf_counter()
+    began = monotonic()
     with screen.step("read the source") as step:
         path = source()
         sent = list(step.track(flights(path), 336_776))
@@ -466,7 +466,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         screen.line(f"  read by consumer 1: {counts[0]:,}, by consumer 2: {counts[1]:,}")
         screen.line(f"  polars, from the scan: {worst_hour(frame)}")
         code = verdict(screen, check, found)
-        screen.line(f"  all of it in {time.perf_counter() - began:.1f} s")
+        screen.line(f"  all of it in {monotonic() - began:.1f} s")
         if arguments.keep:
             keep(screen, cluster)
     return code

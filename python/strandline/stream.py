@@ -16,10 +16,10 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from strandline._arguments import convert
+from strandline._clock import monotonic
 from strandline._optional import needs
 from strandline._strandline import NativeStream
 from strandline.errors import ClosedError
@@ -250,7 +250,7 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
 
 def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:
     """Return the first batch of one of the streams, or `None` after `timeout`. Rebalances do not end the wait."""
-    began, left = time.monotonic(), timeout
+    began, left = monotonic(), timeout
     while True:
         for stream in streams:
             stream._run_callbacks()
@@ -258,7 +258,7 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
         if batch is not None:
             return streams[index], streams[index]._pyarrow.record_batch(batch)
         if timeout is not None and (
-            not any(streams[index]._callbacks) or (left := began + timeout - time.monotonic()) <= 0
+            not any(streams[index]._callbacks) or (left := began + timeout - monotonic()) <= 0
         ):
             streams[index]._run_callbacks()
             return None

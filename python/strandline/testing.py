@@ -21,7 +21,6 @@ import itertools
 import logging
 import operator
 import re
-import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -29,6 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
+from strandline._clock import monotonic
 from strandline._strandline import Cluster, Message, Topic
 from strandline._system import locked
 from strandline._testing.seeds import fill
@@ -314,7 +314,7 @@ class KafkaTopic(str):
         """
         __tracebackhide__ = True
         timeout = convert.seconds("timeout", timeout)
-        wanted, until = operator.index(count or 0), time.monotonic() + timeout
+        wanted, until = operator.index(count or 0), monotonic() + timeout
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
         if not any(broker.state == "running" for broker in self.cluster.brokers):
@@ -327,7 +327,7 @@ class KafkaTopic(str):
             level = isolation_level or "read_uncommitted"
             with self.cluster.consumer(self.name, start="earliest", isolation_level=level) as consumer:
                 arrived = 0
-                while arrived < wanted and (left := until - time.monotonic()) > 0:
+                while arrived < wanted and (left := until - monotonic()) > 0:
                     arrived += len(consumer.poll(timeout=left))
             found = self._read(isolation_level)
         if isolation_level is None and found and self.cluster.admin().list_transactions():
@@ -454,13 +454,13 @@ def _last_messages(
     found: list[Message] = []
     if not ranges:
         return found
-    until = None if patience is None else time.monotonic() + patience
+    until = None if patience is None else monotonic() + patience
     with cluster.consumer() as consumer:
         consumer.assign(list(ranges))
         for partition, (start, _) in ranges.items():
             consumer.seek(partition, start)
         while any(consumer.position(partition) < end for partition, (_, end) in ranges.items()):
-            if until is not None and time.monotonic() > until:
+            if until is not None and monotonic() > until:
                 break
             found += consumer.poll(timeout=0.1)
     here = [message for message in found if message.offset < ends[message.partition]]

@@ -10,13 +10,13 @@ import asyncio
 import functools
 import inspect
 import sys
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import TYPE_CHECKING, Any
 
 from strandline import _strandline
+from strandline._clock import monotonic
 
 if TYPE_CHECKING:
     from strandline._explore.tracer import Tracer
@@ -102,9 +102,9 @@ def _confluent(module: Any) -> None:
         def flush(self, timeout: float | None = -1) -> Any:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
-            until, held = time.monotonic() + timeout, Watch.tracer.order.file("held")
+            until, held = monotonic() + timeout, Watch.tracer.order.file("held")
             while (left := super().flush(min(timeout, INTERVAL))) and not held.exists():
-                if time.monotonic() >= until:
+                if monotonic() >= until:
                     break
             return left
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from strandline._clock import monotonic
 from strandline._explore import judge, search
 from strandline._explore.report import ExplorationError, Finding, Report, Result, hint, some
 from strandline._explore.rules import Habits, Rules, early_ends
@@ -89,7 +90,7 @@ class Explorer:
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
-        began = time.monotonic()
+        began = monotonic()
         with self._closer:
             points = self._learn()
             if self._options.schedule is None:
@@ -97,7 +98,7 @@ class Explorer:
             else:
                 self._repeat_one(self._options.schedule)
         self._add_doubts(points)
-        self._report.seconds = time.monotonic() - began
+        self._report.seconds = monotonic() - began
         return self._report
 
     def _play_all(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
@@ -106,7 +107,7 @@ class Explorer:
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
         with ExitStack() as stack:
-            while (waiting or running) and (began := time.monotonic()) < deadline:
+            while (waiting or running) and (began := monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
                     at, schedule = waiting.pop(0)
                     running[at] = stack.enter_context(closing(self._play(schedule)))
@@ -118,8 +119,8 @@ class Explorer:
                     if until_failure and self._fails(played.result):
                         # The runs that have begun go on, so that the same story is reported each time.
                         waiting.clear()
-                        deadline = deadline if played.trial.stuck else time.monotonic() + self._patience
-                time.sleep(max(began + TICK - time.monotonic(), 0))
+                        deadline = deadline if played.trial.stuck else monotonic() + self._patience
+                time.sleep(max(began + TICK - monotonic(), 0))
         return [ended[at] for at in sorted(ended)]
 
     @contextmanager
@@ -191,9 +192,9 @@ class Explorer:
         plain: list[_Played] = []
         # The first run has the program's own timers, and shows how long it rests at its work.
         for count in (1, 2):
-            began = time.monotonic()
+            began = monotonic()
             plain += self._play_all([()] * count)
-            self._patience = 4 * (time.monotonic() - began)
+            self._patience = 4 * (monotonic() - began)
             trials = [played.trial for played in plain]
             if stuck := [trial.stuck for trial in trials if trial.stuck]:
                 raise ExplorationError(f"the program does not finish without any fault: {stuck[0]}")

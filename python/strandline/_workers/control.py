@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from strandline._clock import monotonic
 from strandline._system import after_fork
 
 if TYPE_CHECKING:
@@ -86,10 +87,10 @@ class _Termination:
 
     def _keep_deadline(self, signalled: float) -> None:
         """Abandon the handlers shortly before the deadline, and end the process at it, whatever it waits for."""
-        time.sleep(max(signalled + DEADLINE - GRACE - time.monotonic(), 0))
+        time.sleep(max(signalled + DEADLINE - GRACE - monotonic(), 0))
         if self.controls:
             self(signal.SIGTERM, None)
-        time.sleep(max(signalled + DEADLINE - time.monotonic(), 0))
+        time.sleep(max(signalled + DEADLINE - monotonic(), 0))
         if self.controls:
             try:
                 LOG.warning("ending %g s after SIGTERM: work that is not committed is delivered again", DEADLINE)
@@ -110,7 +111,7 @@ class _Termination:
         if not self.has_arrived:
             self.has_arrived = True
             # Unlike `threading.Thread`, this takes no lock that the interrupted code may hold.
-            _thread.start_new_thread(self._keep_deadline, (time.monotonic(),))
+            _thread.start_new_thread(self._keep_deadline, (monotonic(),))
 
 
 def _after_fork() -> None:
@@ -216,7 +217,7 @@ class Supervisor:
                     self._serve(None)
         except BaseException:
             control.abandon()
-            self._serve(time.monotonic() + GRACE)
+            self._serve(monotonic() + GRACE)
             raise
         finally:
             control.caller = None
@@ -248,7 +249,7 @@ class Supervisor:
 
     def _serve(self, deadline: float | None) -> None:
         """Make the calls of the loop until it has ended. After an interrupt, this continues where it was."""
-        while not self._has_ended and (deadline is None or time.monotonic() < deadline):
+        while not self._has_ended and (deadline is None or monotonic() < deadline):
             if (call := self._call) is not None:
                 if not call.has_begun:
                     call.has_begun = True

@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from strandline._clock import monotonic
 from strandline._strandline import Job
 from strandline._workers.control import TICK, Control
 from strandline._workers.runner import Runner
@@ -89,8 +89,8 @@ class JobRunner(Runner[Job]):
 
     async def wait_later(self, seconds: float) -> None:
         """Wait until no job is in work any more, in any event loop."""
-        deadline = time.monotonic() + seconds
-        while not self.ended.is_set() and time.monotonic() < deadline:
+        deadline = monotonic() + seconds
+        while not self.ended.is_set() and monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
 
     async def _wait_for(self, job: Job) -> None:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from collections import deque
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
+from strandline._clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import WrongHandler, await_for, check, wait_for
 from strandline._workers.schedule import M, Schedule
@@ -172,7 +172,7 @@ class Pool(Generic[M]):
     def _end(self, task: Task[M], is_done: bool | None) -> None:
         """Note the end of a try: the message is done, given up (`False`), or tried again (`None`)."""
         if is_done is None:
-            self.schedule.again(task, time.monotonic())
+            self.schedule.again(task, monotonic())
             return
         self.schedule.end(task)
         if (counted := self.outcomes.counts_as(task.message, is_done=is_done)) is not None:
@@ -273,7 +273,7 @@ class Threads(Pool[M]):
                 if self._awaited is not None and self._awaited():
                     self._loop.notify()
             while not self.control.is_stopping:
-                now = time.monotonic()
+                now = monotonic()
                 if (task := schedule.next(now)) is not None:
                     return task
                 self._idle.wait(schedule.rest(now))
@@ -383,16 +383,16 @@ class Tasks(Pool[M]):
         task = None
         try:
             CURRENT.set(self.control)
-            schedule, suspended = self.schedule, time.monotonic()
+            schedule, suspended = self.schedule, monotonic()
             while not self.control.is_stopping:
-                now = time.monotonic()
+                now = monotonic()
                 if now - suspended > SLICE:
                     # The loop must poll and commit, even if no handler ever suspends.
                     await asyncio.sleep(0)
-                    suspended = time.monotonic()
+                    suspended = monotonic()
                 elif (task := schedule.next(now)) is None:
                     await self._idle.wait(schedule.rest(now))
-                    suspended = time.monotonic()
+                    suspended = monotonic()
                 else:
                     was_alone = task is schedule.alone
                     is_done = await self._try(task)

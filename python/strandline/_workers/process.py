@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import inspect
 import logging
-import time
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, listed
@@ -64,7 +64,7 @@ class Processor(Runner[Message]):
         self.committed: dict[TopicPartition, CommittedOffset] = {}
         # The assigned partitions without a message so far for which the group has a committed offset.
         self.placed: set[TopicPartition] = set()
-        self.next_commit = time.monotonic() + INTERVAL
+        self.next_commit = monotonic() + INTERVAL
         self.has_begun = False
         self.closes = False
         # The last message whose handler has sent offsets to a transaction, by partition.
@@ -101,9 +101,9 @@ class Processor(Runner[Message]):
         for message in list(self.transacted.values()):
             if self.ledger.is_open(message) and not self.control.is_abandoned and await self.is_committed(message):
                 self.ledger.finish(message)
-        deadline = time.monotonic() + PATIENCE
+        deadline = monotonic() + PATIENCE
         while error := await self._commit():
-            if self.control.is_abandoned or not isinstance(error, REBALANCING) or time.monotonic() > deadline:
+            if self.control.is_abandoned or not isinstance(error, REBALANCING) or monotonic() > deadline:
                 raise error
             await self._wait(lambda: False)
         await self._keep_lists()
@@ -139,7 +139,7 @@ class Processor(Runner[Message]):
             return self.ledger.offsets()
         self.transacted[message.topic, message.partition] = message
         # No commit of the loop begins shortly before the next transaction, which it could overwrite.
-        self.next_commit = time.monotonic() + INTERVAL
+        self.next_commit = monotonic() + INTERVAL
         offsets = self.ledger.offsets_with(message)
         self.sent.update(offsets)
         return offsets
@@ -228,11 +228,11 @@ class Processor(Runner[Message]):
             await self._commit()
 
     async def _commit_if_due(self) -> None:
-        if time.monotonic() >= self.next_commit:
+        if monotonic() >= self.next_commit:
             # A transaction may have committed a message whose handler has not returned yet.
             ahead = {name for name, message in self.transacted.copy().items() if self.ledger.is_open(message)}
             error = await self._commit(ahead) or await self._commit_quiet_partitions()
-            self.next_commit = time.monotonic() + INTERVAL
+            self.next_commit = monotonic() + INTERVAL
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 

@@ -20,6 +20,7 @@
 mod arguments;
 mod clients;
 mod cluster;
+mod support;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -53,6 +54,8 @@ mod _strandline {
     use super::cluster::request_fault::RequestFault;
     #[pymodule_export]
     use super::main;
+    #[pymodule_export]
+    use super::support::{_monotonic, _read_image_variables};
     #[pymodule_export]
     use strandline_python_json::_json_texts;
     #[pymodule_export]

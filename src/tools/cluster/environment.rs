@@ -86,6 +86,11 @@ impl BrokerSettings {
         Ok(self)
     }
 
+    /// Returns the config keys that are set, and the topics that a broker creates at its start.
+    pub fn into_parts(self) -> (Vec<(String, String)>, Vec<CreateTopic>) {
+        (self.properties.0, self.first_topics)
+    }
+
     /// Adds what the image has besides its variables: the logins in its JAAS file, and a cluster id on which new nodes agree.
     /// Call it when all other settings are known. Invalid ones are left for the start to report.
     pub fn with_defaults_of_image(mut self) -> BrokerSettings {

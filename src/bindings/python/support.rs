@@ -1,0 +1,27 @@
+//! Functions that only the Python package calls.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use pyo3::prelude::*;
+use strandline_cluster::BrokerSettings;
+use strandline_python_runtime::errors;
+
+/// A topic: its name, its number of partitions, and its configs.
+type TopicSpec = (String, i32, BTreeMap<String, String>);
+
+#[pyfunction]
+pub(crate) fn _monotonic() -> f64 {
+    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    BEGAN.elapsed().as_secs_f64()
+}
+
+#[pyfunction]
+pub(crate) fn _read_image_variables(
+    variables: BTreeMap<String, String>,
+) -> PyResult<(Vec<(String, String)>, Vec<TopicSpec>)> {
+    let settings = BrokerSettings::new().with_variables(variables.into_iter());
+    let (config, topics) = settings.map_err(|error| errors::invalid(error.to_string()))?.into_parts();
+    Ok((config, topics.into_iter().map(|topic| (topic.name, topic.partitions, topic.configs)).collect()))
+}
