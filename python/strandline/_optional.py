@@ -1,15 +1,43 @@
-"""Libraries that only some methods need."""
+"""Libraries that only some methods need, and the oldest version of each that the tests run."""
 
 from __future__ import annotations
 
+import logging
+import re
+from functools import cache
 from importlib import import_module
 from typing import Any
 
+# `docs/install.md` and the dependency group `oldest` in pyproject.toml have the same versions.
+OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 4)}
 
-def needs(module: str, what: str) -> Any:
-    """Import a library; the error names the method `what` and the package to install."""
+
+def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:
+    """Import a library; the error names the method `what` and the package to install.
+
+    A version that is too old is logged once, because most methods may still work with it. For those that are known not
+    to, `refuses_older` makes it an error.
+    """
+    package = module.partition(".")[0]
     try:
-        return import_module(module)
+        found = import_module(module)
     except ImportError as error:
-        package = module.partition(".")[0]
         raise ImportError(f"{what} needs {package}: pip install {package}") from error
+    if problem := _too_old(package, getattr(import_module(package), "__version__", "")):
+        if refuses_older:
+            raise ImportError(f"{what} {problem}")
+        _log_once(problem)
+    return found
+
+
+def _too_old(package: str, version: str) -> str | None:
+    numbers = tuple(map(int, re.findall(r"\d+", version)[:2]))
+    if not numbers or numbers >= OLDEST.get(package, ()):
+        return None
+    oldest = ".".join(map(str, OLDEST[package]))
+    return f"needs {package} {oldest} or later, and {version} is installed: pip install --upgrade {package}"
+
+
+@cache
+def _log_once(problem: str) -> None:
+    logging.getLogger("strandline").warning("strandline %s", problem)

@@ -172,7 +172,7 @@ class Pipeline:
         memory: Size = 2 << 30,
     ) -> None:
         """Check the arguments; sends no request."""
-        needs("pyarrow", "a pipeline")
+        needs("pyarrow", "a pipeline", refuses_older=True)
         from strandline._pipelines.query import Query
 
         given = _named(inputs)
