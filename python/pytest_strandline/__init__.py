@@ -15,15 +15,17 @@ test first uses a fixture.
 | `kafka_explore` | test | `strandline.explore.explore`, which fails the test if a fault makes a program lose work |
 | `kafka_replay` | test | `strandline.explore.replay`: what two versions of a program write differently |
 
+Each fixture also has a name with `strandline_` in place of `kafka_`, for projects that have their own `kafka_cluster`.
+
 Options, for `[tool.pytest.ini_options]` in pyproject.toml: `strandline_config` (a list of KEY=VALUE, the broker's
-keys), `strandline_topic_config` (the same for the topics of the fixtures), `strandline_topic_partitions` and
-`strandline_fresh`.
+keys), `strandline_topic_config` (the same for the topics of the fixtures), `strandline_topic_partitions`,
+`strandline_fresh`, and `strandline_listen`: an address at which one broker runs from before the collection on.
 
 `@pytest.mark.kafka(fresh=True)` gives a test an empty cluster of its own; `strandline_fresh = true` does so for all.
 `@pytest.mark.kafka(config={...}, topic_config={...}, num_partitions=n)` configures another cluster, or another topic,
 for one test, a class or a module; its values are added to the options. Tests with the same config share one cluster.
 `tls=True` and `users={"app": "secret"}` protect it: `kafka_cluster.client_config("app")` has what a client needs.
-`acls=[Acl(...)]` says what the users may do.
+`acls=[Acl(...)]` says what the users may do. `brokers=3` gives it several brokers.
 `seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
 With `clock="manual"` a test has its own cluster and controls its time: `kafka_cluster.clock.advance("7d")`.
 
@@ -33,35 +35,41 @@ also because that was closed, the fixtures that depend on it are set up again.
 
 Under pytest-xdist each worker has its own clusters, and a seed is called once for all workers. When a test fails, its
 report has a section with the last records of its topics.
+
+pytest loads this module in every run, so it uses nothing that pytest 6 and pluggy 0.13 lack.
 """
 
 from __future__ import annotations
 
 import warnings
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 import pytest
 
 from pytest_strandline import _options
+from pytest_strandline._fixtures import *  # noqa: F403
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from strandline import Cluster, Consumer, Producer
+    from pytest_strandline._listening import Listening
+    from strandline import Cluster
     from strandline.differences import Differences
     from strandline.explore import Report
-    from strandline.testing import Clusters, ClusterSpec, KafkaTopic, TopicFactory
+    from strandline.testing import Clusters, ClusterSpec, TopicFactory
 
 
 class _Run:
     """The state of one pytest run: its clusters, and the topics of each test."""
 
-    def __init__(self, clusters: Clusters) -> None:
+    def __init__(self, clusters: Clusters, listening: Listening | None) -> None:
         self.clusters = clusters
+        self.listening = listening
         # The topics that existed before the current test.
         self.before: set[str] = set()
-        self.factories: dict[str, TopicFactory] = {}
+        self.factories: dict[str, list[TopicFactory]] = {}
         # The spec of the cluster that pytest keeps as `kafka_cluster`, and what makes pytest forget it. The spec is
         # `None` for the cluster of a single test.
         self.kept: tuple[ClusterSpec | None, Callable[[], None]] | None = None
@@ -69,9 +77,27 @@ class _Run:
         self.lasting: set[str] = set()
         self.has_failed = False
 
+    def running(self, spec: ClusterSpec) -> Cluster | None:
+        """Return the cluster that tests with this spec share, if it is open."""
+        if self.listening and self.listening.spec == spec:
+            return self.listening.running()
+        return self.clusters.running(spec)
+
+    def start(self, spec: ClusterSpec) -> Cluster:
+        """Return the cluster that tests with this spec share, and start it if necessary."""
+        if not self.listening or self.listening.spec != spec:
+            return self.clusters.get(spec)
+        if self.listening.is_own:
+            self.clusters._watch(self.listening.cluster())
+        return self.listening.cluster()
+
     def shared(self) -> Cluster | None:
         """Return `kafka_cluster` if it is set up, and other tests will use it too."""
-        return self.clusters.running(self.kept[0]) if self.kept and self.kept[0] else None
+        return self.running(self.kept[0]) if self.kept and self.kept[0] else None
+
+    def is_listening(self, cluster: Cluster) -> bool:
+        """Return whether a cluster is that of `strandline_listen`."""
+        return self.listening is not None and cluster is self.listening.running()
 
     def forget(self) -> None:
         """End `kafka_cluster` and the fixtures that depend on it."""
@@ -80,9 +106,11 @@ class _Run:
             kept[1]()
 
 
-_RUN = pytest.StashKey[_Run]()
-_TEST = pytest.StashKey[pytest.Item]()
-_OF_CLUSTER = {"kafka_cluster", "kafka_bootstrap", "kafka_schema_registry"}
+_RUNS: dict[pytest.Config, _Run] = {}
+_LISTENING: WeakKeyDictionary[pytest.Config, Listening] = WeakKeyDictionary()
+# The test that is running.
+_TESTS: dict[pytest.Config, pytest.Item] = {}
+_OF_CLUSTER = {f"{it}_{name}" for it in ("kafka", "strandline") for name in ("cluster", "bootstrap", "schema_registry")}
 _TOPICS = "Kafka topics of this test"
 
 
@@ -92,69 +120,91 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("strandline_topic_config", "topic keys of kafka_topic: a list of KEY=VALUE", type="linelist")
     parser.addini("strandline_topic_partitions", "how many partitions kafka_topic has (default: 1)", default="1")
     parser.addini("strandline_fresh", "whether each test gets an empty cluster of its own", type="bool", default=False)
+    parser.addini("strandline_listen", "HOST:PORT of a broker that runs from before the collection to the end")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the broker of `strandline_listen` before a `conftest.py` can connect to it."""
+    options = early_config.known_args_namespace
+    if not (getattr(options, "help", False) or getattr(options, "version", False)):
+        _listen(early_config)
+
+
+def _listen(config: pytest.Config) -> Listening | None:
+    if (address := config.getini("strandline_listen")) and config not in _LISTENING:
+        from pytest_strandline._listening import Listening
+
+        _LISTENING[config] = Listening(config, address)
+    return _LISTENING.get(config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the marker."""
     config.addinivalue_line(
         "markers",
-        "kafka(fresh=False, config={}, topic_config={}, num_partitions=n, clock='system', tls=False, users={}, "
-        "acls=[], seed=function): whether the test has an empty cluster of its own, "
+        "kafka(fresh=False, brokers=1, config={}, topic_config={}, num_partitions=n, clock='system', tls=False, "
+        "users={}, acls=[], seed=function): whether the test has an empty cluster of its own, its number of brokers, "
         "the broker and topic keys, by Kafka's names, the partitions, the clock ('system' or 'manual'), TLS, the users "
         "with their passwords, what they may do, and what fills the cluster of this test's Kafka fixtures",
     )
 
 
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """Forget the last test."""
+    _TESTS.pop(config, None)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Forget a cluster that is not this test's, or is closed, and note which topics existed before this test."""
-    item.config.stash[_TEST] = item
-    if (run := item.config.stash.get(_RUN, None)) is None:
+    _TESTS[item.config] = item
+    if (run := _RUNS.get(item.config)) is None:
         return
+    from strandline.testing import _is_down
+
     run.has_failed = False
     spec = _options.spec(item)
-    cluster = None if _options.is_own(item) else run.clusters.running(spec)
+    cluster = None if _options.is_own(item) else run.running(spec)
     if cluster is not run.shared() or cluster is None:
         run.forget()
     # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
     if not (cluster and _uses_kafka(item)):
         run.before = set()
-    elif any(broker.state == "running" for broker in cluster.brokers):
+    elif not _is_down(cluster):
         run.before = set(cluster.admin().list_topics())
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> Generator[None, object, object]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> Iterator[None]:
     """Heal the clusters after the end of a fixture that has stopped a broker for several tests."""
-    run = request.config.stash.get(_RUN, None)
+    run = _RUNS.get(request.config)
     if run is None or fixturedef.scope == "function":
-        return (yield)
+        yield
+        return
     if fixturedef.argname not in _OF_CLUSTER and (_OF_CLUSTER | run.lasting).intersection(fixturedef.argnames):
         run.lasting.add(fixturedef.argname)
         request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
     if not run.clusters.are_up():
-        return (yield)
+        yield
+        return
     has_stopped = False
     # Added first, so that it runs after the fixture's own end.
     request.addfinalizer(lambda: has_stopped and run.clusters.heal())
-    made = yield
+    yield
     has_stopped = not run.clusters.are_up()
-    return made
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the records in the topics of a failed test to its report."""
-    made = yield
-    run = item.config.stash.get(_RUN, None)
-    if run and made.failed and made.when != "teardown":
+    outcome = yield
+    run = _RUNS.get(item.config)
+    if run and not outcome.excinfo and (made := outcome.get_result()).failed and made.when != "teardown":
         run.has_failed = True
         shown = _topics_of(item, run)
         if shown:
             made.sections.append((_TOPICS, shown))
-    return made
 
 
 @pytest.fixture(scope="session")
@@ -166,26 +216,27 @@ def _kafka_run(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFac
     is_worker = hasattr(pytestconfig, "workerinput")
     shared = tmp_path_factory.getbasetemp().parent / "kafka-seeds" if is_worker else None
     with Clusters(shared) as clusters:
-        run = pytestconfig.stash[_RUN] = _Run(clusters)
+        run = _RUNS[pytestconfig] = _Run(clusters, _listen(pytestconfig))
         yield run
-        del pytestconfig.stash[_RUN]
+        del _RUNS[pytestconfig]
 
 
 @pytest.fixture(autouse=True)
 def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
     """After the test's own fixtures, heal the clusters, close what needs that, and end what the test has left."""
-    run = pytestconfig.stash.get(_RUN, None)
+    run = _RUNS.get(pytestconfig)
     # A fixture of a class or a module may have stopped a broker for all its tests.
     heals = run is None or run.clusters.are_up()
-    cluster = run.shared() if run and heals and _uses_kafka(pytestconfig.stash[_TEST]) else None
+    cluster = run.shared() if run and heals and _uses_kafka(_TESTS[pytestconfig]) else None
     leftovers = None
-    if run and cluster:
+    # At the fixed address, clients of other workers and of the project's own fixtures outlive a test.
+    if run and cluster and not run.is_listening(cluster):
         from pytest_strandline._leftovers import Leftovers
 
         leftovers = Leftovers(cluster, keeps_older=bool(run.lasting))
     with ExitStack() as closing:
         yield closing
-        run = pytestconfig.stash.get(_RUN, None)
+        run = _RUNS.get(pytestconfig)
         if run and run.kept and run.kept[0] is None:
             run.forget()
         if run and heals:
@@ -196,18 +247,18 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
 
 
 @pytest.fixture(scope="session")
-def kafka_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
+def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
     """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
     # pytest has no public way to end a fixture early. It keeps the error of a failed setup until then.
     own: Any = request
     _kafka_run.kept = None, (finish := lambda: own._fixturedef.finish(own))
-    test = request.config.stash[_TEST]
+    test = _TESTS[request.config]
     spec = _options.spec(test)
     if _options.is_own(test):
         with _own_cluster(spec, request.session, _kafka_run) as cluster:
             yield cluster
     else:
-        cluster = _kafka_run.clusters.get(spec)
+        cluster = _kafka_run.start(spec)
         _kafka_run.kept = spec, finish
         yield cluster
     _kafka_run.kept = None
@@ -218,63 +269,13 @@ def _own_cluster(spec: ClusterSpec, session: pytest.Session, run: _Run) -> Clust
 
 
 @pytest.fixture(scope="session")
-def kafka_bootstrap(kafka_cluster: Cluster) -> str:
-    """The address of `kafka_cluster`, for any Kafka client."""
-    return kafka_cluster.bootstrap_servers
-
-
-@pytest.fixture(scope="session")
-def kafka_schema_registry(kafka_cluster: Cluster) -> str:
-    """The URL of the schema registry of `kafka_cluster`: its subjects stay until the cluster is stopped."""
-    return kafka_cluster.schema_registry_url
+def kafka_cluster(strandline_cluster: Cluster) -> Cluster:
+    """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
+    return strandline_cluster
 
 
 @pytest.fixture
-def kafka_topic_factory(
-    request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
-) -> Iterator[TopicFactory]:
-    """Create topics for this test: call it with a suffix for the name, `num_partitions` and `config`, all optional."""
-    from strandline.testing import TopicFactory
-
-    node = request.node
-    requested = _options.requested(node)
-    config = {**_options.pairs(request.config, "strandline_topic_config"), **requested["topic_config"]}
-    partitions = requested["num_partitions"] or _options.partitions(request.config)
-    factory = _kafka_run.factories[node.nodeid] = TopicFactory(kafka_cluster, node.name, partitions, config)
-    _kafka_cleanup.callback(_delete_topics, factory)
-    yield factory
-    del _kafka_run.factories[node.nodeid]
-
-
-def _delete_topics(factory: TopicFactory) -> None:
-    from strandline.errors import ClosedError
-
-    # A cluster of a single test is closed by now.
-    with suppress(ClosedError):
-        factory.close()
-
-
-@pytest.fixture
-def kafka_topic(kafka_topic_factory: TopicFactory) -> KafkaTopic:
-    """A new topic, named after the test; it is a `str`, so that any Kafka client accepts it."""
-    return kafka_topic_factory()
-
-
-# The producer is closed before the topics are deleted, so that it can still send its remaining records.
-@pytest.fixture
-def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack) -> Producer:
-    """A producer with `linger.ms` 0, closed after the test."""
-    return _kafka_cleanup.enter_context(kafka_cluster.producer(linger_ms=0))
-
-
-@pytest.fixture
-def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_cleanup: ExitStack) -> Consumer:
-    """A consumer of `kafka_topic`, from its start; iteration stops at the topic's end, `poll(timeout=...)` waits."""
-    return _kafka_cleanup.enter_context(kafka_cluster.consumer(kafka_topic, start="earliest", stop_at_end=True))
-
-
-@pytest.fixture
-def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
+def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
     """Run a program with a fault at each of its points, and fail if it loses or doubles work; returns the report.
 
     It takes the arguments of `strandline.explore.explore`. The cluster has the configs and the seed of the marker.
@@ -300,7 +301,7 @@ def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[
 
 
 @pytest.fixture
-def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
+def strandline_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
     """Run two versions of a program on forks of a snapshot, and return what they wrote differently.
 
     It takes the arguments of `strandline.explore.replay`. A snapshot's cluster has the configs of the marker.
@@ -316,24 +317,40 @@ def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
     return replay_and_show
 
 
+@pytest.fixture
+def kafka_explore(strandline_explore: Callable[..., Report]) -> Callable[..., Report]:
+    """Run a program with a fault at each of its points, and fail if it loses or doubles work; returns the report."""
+    return strandline_explore
+
+
+@pytest.fixture
+def kafka_replay(strandline_replay: Callable[..., Differences]) -> Callable[..., Differences]:
+    """Run two versions of a program on forks of a snapshot, and return what they wrote differently."""
+    return strandline_replay
+
+
 def _uses_kafka(item: pytest.Item) -> bool:
-    return "kafka_cluster" in getattr(item, "fixturenames", ())
+    return "strandline_cluster" in getattr(item, "fixturenames", ())
 
 
 def _topics_of(item: pytest.Item, run: _Run) -> str:
     """Report the records in the topics that a test, or the code it called, created."""
+    from strandline import Cluster
     from strandline.errors import KafkaError
-    from strandline.testing import report
+    from strandline.testing import _is_down, report
 
-    factory = run.factories.get(item.nodeid)
+    factory = next(iter(run.factories.get(item.nodeid, [])), None)
+    fixtures = getattr(item, "funcargs", {})
+    # A project's own `kafka_cluster` may be a cluster of this package, or anything else.
+    own = fixtures.get("kafka_cluster") if isinstance(fixtures.get("kafka_cluster"), Cluster) else None
     # The fixture does not exist if its setup failed.
-    cluster = factory.cluster if factory else getattr(item, "funcargs", {}).get("kafka_cluster")
+    cluster = factory.cluster if factory else fixtures.get("strandline_cluster", own)
     if not cluster:
         return ""
     topics = [topic.name for topic in factory.made] if factory else []
     try:
         admin = cluster.admin()
-        if not any(broker.state == "running" for broker in cluster.brokers):
+        if _is_down(cluster):
             return "could not be read: no broker is running"
         topics += sorted(set(admin.list_topics()) - run.before)
     except KafkaError as error:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from strandline.testing import ClusterSpec
 
 # The marker's values that the nearest marker sets alone. The dicts of all markers are merged.
-_SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed")
+_SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed", "brokers")
 
 
 def requested(node: pytest.Item) -> dict[str, Any]:
@@ -27,8 +27,8 @@ def requested(node: pytest.Item) -> dict[str, Any]:
         if wrong:
             pytest.fail(
                 f"{node.nodeid}: pytest.mark.kafka does not take {', '.join(wrong)}: it takes fresh=True, "
-                "config={...}, topic_config={...}, num_partitions=n, clock='manual', tls=True, users={...}, acls=[...] "
-                "and seed=function",
+                "brokers=n, config={...}, topic_config={...}, num_partitions=n, clock='manual', tls=True, users={...}, "
+                "acls=[...] and seed=function",
                 pytrace=False,
             )
         for name in ("config", "topic_config"):
@@ -59,10 +59,12 @@ def spec(item: pytest.Item) -> ClusterSpec:
     values = requested(item)
     marked = ClusterSpec().but(
         pairs(item.config, "strandline_config") | values["config"],
-        *(values[name] for name in ("clock", "tls", "users", "acls", "seed")),
+        *(values[name] for name in ("clock", "tls", "users", "acls", "seed", "brokers")),
     )
-    given = item.callspec.params.get("kafka_cluster") if hasattr(item, "callspec") else None
-    return marked.but(given) if isinstance(given, dict) else given or marked
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    given = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
+    # A project's own `kafka_cluster` may have other parameters.
+    return marked.but(given) if isinstance(given, dict) else given if isinstance(given, ClusterSpec) else marked
 
 
 def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:

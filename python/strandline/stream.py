@@ -257,8 +257,6 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
         index, batch = NativeStream.next([stream._native for stream in streams], left)
         if batch is not None:
             return streams[index], streams[index]._pyarrow.record_batch(batch)
-        if timeout is not None and (
-            not any(streams[index]._callbacks) or (left := began + timeout - monotonic()) <= 0
-        ):
+        if timeout is not None and (not any(streams[index]._callbacks) or (left := began + timeout - monotonic()) <= 0):
             streams[index]._run_callbacks()
             return None

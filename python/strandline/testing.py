@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
 from strandline._clock import monotonic
-from strandline._strandline import Cluster, Message, Topic
+from strandline._strandline import Client, Cluster, Message, Topic
 from strandline._system import locked
 from strandline._testing.container import KafkaContainer
 from strandline._testing.seeds import fill
@@ -68,6 +68,8 @@ class ClusterSpec:
     """What the users may do; without it, everything."""
     seed: Callable[[Cluster], object] | None = None
     """Fills the cluster. It is called once, and each test gets a copy of the result."""
+    brokers: int = 1
+    """The number of brokers."""
 
     def start(self, from_snapshot: Path | None = None) -> Cluster:
         """Start a cluster with this configuration, and with a schema registry; the seed is not called.
@@ -79,6 +81,7 @@ class ClusterSpec:
         """
         return Cluster(
             from_snapshot=from_snapshot,
+            brokers=self.brokers,
             config=dict(self.config),
             clock=self.clock,
             tls=self.tls,
@@ -95,6 +98,7 @@ class ClusterSpec:
         users: Mapping[str, str] | None = None,
         acls: Iterable[Acl] | None = None,
         seed: Callable[[Cluster], object] | None = None,
+        brokers: int | None = None,
     ) -> ClusterSpec:
         """Return a spec that differs in some keys, and in the other parameters that are given.
 
@@ -112,6 +116,8 @@ class ClusterSpec:
             What the users may do, by default as in this spec.
         seed : callable, optional
             Fills the cluster, by default as in this spec.
+        brokers : int, optional
+            The number of brokers, by default as in this spec.
         """
         return ClusterSpec(
             tuple(sorted({**dict(self.config), **config}.items())),
@@ -120,6 +126,7 @@ class ClusterSpec:
             self.users if users is None else tuple(sorted(users.items())),
             self.acls if acls is None else tuple(acls),
             seed or self.seed,
+            self.brokers if brokers is None else brokers,
         )
 
 
@@ -129,6 +136,11 @@ def _is_open(cluster: Cluster) -> bool:
     except ClosedError:
         return False
     return True
+
+
+def _is_down(cluster: Cluster | Client) -> bool:
+    """Return whether no broker runs. Only a cluster in this process can know that without waiting."""
+    return isinstance(cluster, Cluster) and all(broker.state != "running" for broker in cluster.brokers)
 
 
 class Clusters:
@@ -144,6 +156,14 @@ class Clusters:
         """Create an empty set of clusters."""
         self._running: list[tuple[ClusterSpec, Cluster]] = []
         self._shared = shared
+        # A cluster that is healed with the others, and that its owner closes.
+        self._watched: list[Cluster] = []
+
+    def _watch(self, cluster: Cluster) -> None:
+        self._watched = [cluster]
+
+    def _all(self) -> list[Cluster]:
+        return [*self._watched, *(cluster for _, cluster in self._running)]
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
         """Return the cluster of a spec, or `None` if it was not started or is closed.
@@ -224,7 +244,7 @@ class Clusters:
 
     def are_up(self) -> bool:
         """Return whether all brokers of the open clusters run, and none is paused."""
-        for _, cluster in self._running:
+        for cluster in self._all():
             with suppress(ClosedError):
                 # This raises for a closed cluster, whose brokers count as stopped.
                 cluster.admin()
@@ -235,7 +255,7 @@ class Clusters:
     def heal(self) -> None:
         """End the faults of all open clusters, and wait for the brokers that were down."""
         were_up = self.are_up()
-        for _, cluster in self._running:
+        for cluster in self._all():
             with suppress(ClosedError):
                 cluster.heal()
                 if not were_up:
@@ -318,7 +338,7 @@ class KafkaTopic(str):
         wanted, until = operator.index(count or 0), monotonic() + timeout
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
-        if not any(broker.state == "running" for broker in self.cluster.brokers):
+        if _is_down(self.cluster):
             try:
                 self.cluster.wait_healthy(timeout)
             except TimeoutError:

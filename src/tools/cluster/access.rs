@@ -46,7 +46,13 @@ pub struct Protection {
 impl Access {
     /// Returns access to a cluster without TLS and users.
     pub fn open() -> Access {
-        Access { protocol: SecurityProtocol::Plaintext, authority: None, users: Vec::new(), further: Vec::new(), certificates: Vec::new() }
+        Access {
+            protocol: SecurityProtocol::Plaintext,
+            authority: None,
+            users: Vec::new(),
+            further: Vec::new(),
+            certificates: Vec::new(),
+        }
     }
 
     /// Makes certificates for `host` if there is TLS, and sets the keys of the brokers.
@@ -238,7 +244,8 @@ mod tests {
     fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(Access, BrokerSettings), String> {
         let mut settings = BrokerSettings::new();
         let users = users.iter().map(|(user, password)| ((*user).to_owned(), Secret::new(*password))).collect();
-        Access::protect(&mut settings, "127.0.0.1", Protection { has_tls, users, ..Protection::default() }).map(|access| (access, settings))
+        Access::protect(&mut settings, "127.0.0.1", Protection { has_tls, users, ..Protection::default() })
+            .map(|access| (access, settings))
     }
 
     #[test]

@@ -335,9 +335,11 @@ impl LocalCluster {
     /// Returns the addresses of all brokers on the listener with this name.
     pub fn addresses_of(&self, name: &str) -> String {
         let address = |member: &Member| {
-            let port = member.settings.get("listeners")?.split(',').find_map(|listener| {
-                Some(listener.strip_prefix(name)?.strip_prefix("://")?.rsplit_once(':')?.1)
-            })?;
+            let port = member
+                .settings
+                .get("listeners")?
+                .split(',')
+                .find_map(|listener| Some(listener.strip_prefix(name)?.strip_prefix("://")?.rsplit_once(':')?.1))?;
             Some(format!("{}:{port}", member.bootstrap.lock().rsplit_once(':')?.0))
         };
         self.members.iter().filter_map(address).collect::<Vec<_>>().join(",")

@@ -27,7 +27,10 @@ fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a 
 }
 
 /// Returns the protocol with this name, which must be one of `known`.
-pub(crate) fn protocol_named(name: &str, known: impl IntoIterator<Item = SecurityProtocol>) -> PyResult<SecurityProtocol> {
+pub(crate) fn protocol_named(
+    name: &str,
+    known: impl IntoIterator<Item = SecurityProtocol>,
+) -> PyResult<SecurityProtocol> {
     let known: Vec<SecurityProtocol> = known.into_iter().collect();
     known.iter().copied().find(|protocol| protocol.name() == name).ok_or_else(|| {
         let names: Vec<&str> = known.iter().map(|protocol| protocol.name()).collect();

@@ -22,8 +22,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, Protection, metrics_table};
-use strandline_config::listener::SecurityProtocol;
 use strandline_common::ids::NodeId;
+use strandline_config::listener::SecurityProtocol;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
@@ -397,7 +397,13 @@ impl Cluster {
     /// ...         print(client.create_topic("flights").name)
     /// flights
     #[pyo3(signature = (user=None, *, style="strandline", protocol=None))]
-    fn client_config<'py>(&self, py: Python<'py>, user: Option<&str>, style: &str, protocol: Option<&str>) -> PyResult<Bound<'py, PyDict>> {
+    fn client_config<'py>(
+        &self,
+        py: Python<'py>,
+        user: Option<&str>,
+        style: &str,
+        protocol: Option<&str>,
+    ) -> PyResult<Bound<'py, PyDict>> {
         let (brokers, source) = self.inner.get()?;
         if style == "schema-registry" {
             let url = self.schema_registry_url()?;

@@ -24,7 +24,9 @@ impl From<ConfigError> for Refusal {
             ConfigError::Unknown { owner, .. } if owner.scope == Scope::Topic => {
                 format!("Unknown topic config name: {error}")
             }
-            ConfigError::Invalid { key, value, .. } => format!("Invalid value {value} for configuration {key}: {error}"),
+            ConfigError::Invalid { key, value, .. } => {
+                format!("Invalid value {value} for configuration {key}: {error}")
+            }
             _ => error.to_string(),
         };
         Refusal::new(ErrorCode::INVALID_CONFIG, sentence)

@@ -303,7 +303,8 @@ impl Follow {
             return Ok(());
         }
         let committed = self.consumer.committed(&self.unplaced).await?;
-        let is_added = |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
+        let is_added =
+            |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
         let added: HashMap<_, _> = self.unplaced.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
         let firsts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
         for name in std::mem::take(&mut self.unplaced) {

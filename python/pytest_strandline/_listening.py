@@ -1,0 +1,68 @@
+"""The broker of the option `strandline_listen`: it runs from before the first `conftest.py` to the end of the run.
+
+The first process of a run starts it. The workers of pytest-xdist find it by a variable that they inherit.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, cast
+
+import pytest
+
+import strandline as sl
+from pytest_strandline import _options
+from strandline.testing import ClusterSpec, _is_open
+
+if TYPE_CHECKING:
+    from strandline import Cluster
+
+# The value of the option in the process that has started the broker.
+_STARTED = "STRANDLINE_PYTEST_LISTEN"
+
+
+class Listening:
+    """The broker at the fixed address, and the variables that name it."""
+
+    def __init__(self, config: pytest.Config, address: str) -> None:
+        """Start the broker, unless a parent process has done so."""
+        self.spec = ClusterSpec().but(_options.pairs(config, "strandline_config"))
+        self.is_own = os.environ.get(_STARTED) != address
+        self._address = address
+        self._closing = ExitStack()
+        self._cluster: Any = None
+        config.add_cleanup(self._closing.close)
+        if not self.is_own:
+            # A test may change the variables.
+            self._address, self.registry = os.environ["KAFKA_BOOTSTRAP_SERVERS"], os.environ["SCHEMA_REGISTRY_URL"]
+            return
+        try:
+            self._address = self.cluster().bootstrap_servers
+        except (OSError, sl.KafkaError) as error:
+            raise pytest.UsageError(f"strandline_listen is {address}, and no broker can start there: {error}") from None
+        self.registry = self.cluster().schema_registry_url
+        patch = self._closing.enter_context(pytest.MonkeyPatch.context())
+        patch.setenv(_STARTED, address)
+        patch.setenv("KAFKA_BOOTSTRAP_SERVERS", self._address)
+        patch.setenv("SCHEMA_REGISTRY_URL", self.registry)
+
+    def running(self) -> Cluster | None:
+        """Return the result of `cluster`, unless a test has closed it."""
+        return cast("Cluster", self._cluster) if self._cluster is not None and _is_open(self._cluster) else None
+
+    def cluster(self) -> Cluster:
+        """Return the cluster. In a worker it is a `Client`, which has the methods that the fixtures need."""
+        if self.running() is None:
+            self._cluster = self._closing.enter_context(self._start() if self.is_own else self._connect())
+        return cast("Cluster", self._cluster)
+
+    def _start(self) -> Any:
+        config = {"auto.create.topics.wait": False, **dict(self.spec.config)}
+        if self._cluster is not None:
+            # A test has closed the first cluster.
+            config["schema.registry.listener"] = self.registry
+        return sl.Cluster(listen=self._address, schema_registry=True, config=config)
+
+    def _connect(self) -> Any:
+        return sl.connect(self._address, schema_registry=self.registry)
