@@ -30,6 +30,7 @@ from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.pipeline import Pipeline
+from strandline.postgres import Capture, Sink
 from strandline.queue import AsyncQueue, Queue
 from strandline.requests import Requests
 from strandline.scan import Preview, Progress, Scan
@@ -67,6 +68,7 @@ from strandline.typing import (
     ArrowStream,
     AsyncRebalanceCallback,
     Bytes,
+    CapturedTables,
     Configs,
     ConfigValue,
     Duration,
@@ -87,6 +89,7 @@ from strandline.typing import (
     Position,
     RebalanceCallback,
     Settings,
+    SinkOptions,
     Size,
     TopicName,
     Topics,
@@ -387,6 +390,41 @@ class _Connected:
         -------
         Pipeline
             It has `preview`, `run`, `start` and `reset`.
+        """
+    def capture(self, name: str, url: str, *, tables: CapturedTables) -> Capture:
+        """Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
+
+        Parameters
+        ----------
+        name : str
+            A capture continues where the last one of this name has stopped. Its topics are `NAME.SCHEMA.TABLE`.
+        url : str
+            The database, as libpq takes it: "postgresql://app@db/shop".
+        tables : list of str, or dict of str to list of str
+            The tables; a dict chooses their columns.
+
+        Returns
+        -------
+        Capture
+            It has `run`, `start` and `reset`.
+        """
+    def sink(self, name: str, topic: TopicName, url: str, **options: Unpack[SinkOptions]) -> Sink:
+        """Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
+
+        Parameters
+        ----------
+        name : str
+            A sink continues where the last one of this name has stopped.
+        topic : str or Topic
+        url : str
+            The database, as libpq takes it: "postgresql://bi@dwh/bi".
+        **options
+            `table`, `key`, `columns`, `value_format` and the other keywords of `Sink`.
+
+        Returns
+        -------
+        Sink
+            It has `run`, `start` and `reset`.
         """
     def group(self, group_id: str) -> Group:
         """Return a group by its id; sends no request yet. The group lists its members and its lag.
@@ -3148,7 +3186,7 @@ class Topic:
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
             `op` and `source_time`.
         schema : pyarrow.Schema or similar, optional
-            The fields of the JSON values and their types. By default they are inferred from about a thousand
+            The fields of the values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
         binary : {"auto", "view", "large", "small"}, default "auto"
             The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
@@ -3475,7 +3513,7 @@ class DataDirTopic:
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
             `op` and `source_time`.
         schema : pyarrow.Schema or similar, optional
-            The fields of the JSON values and their types. By default they are inferred from about a thousand
+            The fields of the values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
         binary : {"auto", "view", "large", "small"}, default "auto"
             The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
@@ -4908,8 +4946,13 @@ class NativeBatches:
     def outgrown(self) -> bool:
         """Whether the batches ended because the scan must be `widened`."""
     @property
+    def left_out(self) -> list[str]:
+        """The fields without a column in the batches so far."""
+    @property
     def has_lost_values(self) -> bool:
         """Whether a valid value so far is null because it does not fit the inferred type of its column."""
+    def keep_quiet(self) -> None:
+        """End without warnings, because the caller reads `left_out`."""
     def __iter__(self) -> Self: ...
     def __next__(self) -> NativeBatch: ...
 

@@ -65,6 +65,7 @@ names! {
     metrics = "strandline.metrics": Metrics;
     reduction = "strandline._sending.reduction": plain;
     pipeline = "strandline.pipeline": Pipeline;
+    postgres = "strandline.postgres": Capture, Sink;
     process = "strandline._workers.process": process, process_later;
     progress = "strandline._progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;

@@ -88,13 +88,14 @@ pub struct NativeBatches {
     progress: Arc<Progress>,
     topic: String,
     outgrown: AtomicBool,
+    is_quiet: AtomicBool,
 }
 
 impl NativeBatches {
     pub(crate) fn new(scan: &Scan, reader: ScanReader) -> NativeBatches {
         let (progress, topic) = (reader.progress(), scan.topic().to_owned());
         let inner = Home::new("scan", Batches::new(reader));
-        NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false) }
+        NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false), is_quiet: AtomicBool::new(false) }
     }
 }
 
@@ -138,6 +139,7 @@ impl NativeBatches {
         let batches = self.inner.get()?;
         match batches.next(py)? {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
+            Ok(None) if self.is_quiet.load(Ordering::Relaxed) => Ok(None),
             Ok(None) => {
                 let notices = batches.reader.lock().notices().clone();
                 warn_of_all(py, &self.topic, &notices).map(|()| None)
@@ -160,6 +162,17 @@ impl NativeBatches {
     #[getter]
     fn has_lost_values(&self) -> PyResult<bool> {
         Ok(self.inner.get()?.reader.lock().has_lost_values())
+    }
+
+    /// End without warnings, because the caller reads `left_out`.
+    fn keep_quiet(&self) {
+        self.is_quiet.store(true, Ordering::Relaxed);
+    }
+
+    /// The fields without a column in the batches so far.
+    #[getter]
+    fn left_out(&self) -> PyResult<Vec<String>> {
+        Ok(self.inner.get()?.reader.lock().notices().left_out.keys().cloned().collect())
     }
 
     /// The number of offsets that were read, and their total.

@@ -131,10 +131,11 @@ pub(crate) fn fix<'py>(
     };
     let columns = given.columns.map(columns).transpose()?;
     let schema = match (given.value, given.schema) {
-        ("json", Some(schema)) => Some(parse_schema(schema)?),
+        ("json" | "schema" | "debezium", Some(schema)) => Some(parse_schema(schema)?),
         (_, None) => None,
         (value, Some(_)) => {
-            let sentence = format!("schema works only with value=\"json\": value is {value:?}");
+            let sentence =
+                format!("schema works only with value=\"json\", \"schema\" or \"debezium\": value is {value:?}");
             return Err(PyValueError::new_err(sentence));
         }
     };
@@ -144,7 +145,11 @@ pub(crate) fn fix<'py>(
         _ => None,
     };
     let of_keys = (given.key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
-    let infer = given.value == "json" && schema.is_none();
+    let infer = (given.value == "json" || schemas.is_some()) && schema.is_none();
+    let schema = match &schemas {
+        Some(schemas) => schema.map(|fields| schemas.declared(fields)),
+        None => schema,
+    };
     let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
     let source = open(py, origin, topic)?;
     let mut fixing = runtime::apart(move || {
@@ -164,7 +169,7 @@ pub(crate) fn fix<'py>(
             Some(schemas) => scan.infer_schemas(schemas, rows),
             None => scan.infer_json(rows.unwrap_or(usize::MAX)),
         };
-        let (mut json, inferred) = match infer || schemas.is_some() {
+        let (mut json, inferred) = match infer {
             true => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
             false => (schema, Inferred::No),
         };

@@ -43,7 +43,7 @@ macro_rules! scannable {
             ///     "debezium" is for changes of a database in these formats: the row after the change, with the columns
             ///     `op` and `source_time`.
             /// schema : pyarrow.Schema or similar, optional
-            ///     The fields of the JSON values and their types. By default they are inferred from about a thousand
+            ///     The fields of the values and their types. By default they are inferred from about a thousand
             ///     records at the beginning, the end and between.
             /// binary : {"auto", "view", "large", "small"}, default "auto"
             ///     The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;

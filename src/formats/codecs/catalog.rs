@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
+use arrow_schema::Schema;
 use parking_lot::Mutex;
 use strandline_record::RecordView;
 use strandline_registry::client::{Registered, RegistryClient, RegistryError};
@@ -96,6 +97,14 @@ impl ValueSchemas {
     /// Returns what the columns show.
     pub fn form(&self) -> Form {
         self.form
+    }
+
+    /// Returns the columns for the fields that a user has declared. Changes get the operation and the time too.
+    pub fn declared(&self, fields: Schema) -> Schema {
+        match self.form {
+            Form::Debezium => Schema::new(crate::debezium::with_own(fields.fields())),
+            Form::Key | Form::Value => fields,
+        }
     }
 
     /// Sets the topic whose records are read; only the first call counts.

@@ -158,6 +158,60 @@ macro_rules! creates_clients {
                 strandline_python_names::pipeline::Pipeline.get(slf.py())?.call((slf, name, query), options)
             }
 
+            /// Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            ///     A capture continues where the last one of this name has stopped. Its topics are `NAME.SCHEMA.TABLE`.
+            /// url : str
+            ///     The database, as libpq takes it: "postgresql://app@db/shop".
+            /// tables : list of str, or dict of str to list of str
+            ///     The tables; a dict chooses their columns.
+            ///
+            /// Returns
+            /// -------
+            /// Capture
+            ///     It has `run`, `start` and `reset`.
+            #[pyo3(signature = (name, url, *, tables))]
+            fn capture<'py>(
+                slf: &Bound<'py, Self>,
+                name: &str,
+                url: &str,
+                tables: &Bound<'py, PyAny>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = PyDict::new(slf.py());
+                options.set_item("tables", tables)?;
+                strandline_python_names::postgres::Capture.get(slf.py())?.call((slf, name, url), Some(&options))
+            }
+
+            /// Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            ///     A sink continues where the last one of this name has stopped.
+            /// topic : str or Topic
+            /// url : str
+            ///     The database, as libpq takes it: "postgresql://bi@dwh/bi".
+            /// **options
+            ///     `table`, `key`, `columns`, `value_format` and the other keywords of `Sink`.
+            ///
+            /// Returns
+            /// -------
+            /// Sink
+            ///     It has `run`, `start` and `reset`.
+            #[pyo3(signature = (name, topic, url, **options))]
+            fn sink<'py>(
+                slf: &Bound<'py, Self>,
+                name: &str,
+                topic: &Bound<'py, PyAny>,
+                url: &str,
+                options: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                strandline_python_names::postgres::Sink.get(slf.py())?.call((slf, name, topic, url), options)
+            }
+
             /// Create a producer for the cluster.
             ///
             /// Parameters
