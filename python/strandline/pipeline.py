@@ -25,15 +25,17 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
 from strandline._optional import needs
-from strandline._pipelines.live import LivePipeline, stop_earlier
+from strandline._pipelines.job import BaseJob
+from strandline._pipelines.live import LivePipeline
 from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, grid_of, millis, scan_options
 from strandline._strandline import DataDirTopic, Topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
     from zoneinfo import ZoneInfo
 
     from strandline._pipelines.preview import Inputs
+    from strandline._pipelines.runner import Runner
     from strandline._strandline import Client, Cluster
     from strandline.typing import Duration, FrameKind, Input, Position, Size, TopicName
 
@@ -108,7 +110,7 @@ def _named(inputs: Any) -> dict[str, Rows | Table]:
     return given
 
 
-class Pipeline:
+class Pipeline(BaseJob):
     """A query that runs on slices of its inputs, and whose results are written exactly once.
 
     It is created by `Cluster.pipeline` and `Client.pipeline`, which take the arguments after `client`. The page on
@@ -151,6 +153,8 @@ class Pipeline:
     memory : int or str, default "2GiB"
         The most bytes for the rows of open windows.
     """
+
+    _kind = "pipeline"
 
     def __init__(
         self,
@@ -208,6 +212,24 @@ class Pipeline:
             sentence = f"pipeline {self.name!r} has no client, so only apply() works"
             raise PipelineError(sentence)
         return self._given_client
+
+    def _new_runner(self, until: str | None) -> Runner:
+        from strandline._pipelines.runner import Runner
+
+        return Runner(self._spec, self._query(), self._client, until)
+
+    def _reads(self) -> set[str]:
+        return {it.topic for it in self._spec.rows.values()} | {it.topic for it in self._spec.tables.values()}
+
+    def _writes(self, topic: str) -> bool:
+        return topic == self._spec.output
+
+    def _create_outputs(self, topics: Collection[str]) -> None:
+        from strandline._pipelines.store import Store
+
+        if (output := self._spec.output) is not None and output in topics:
+            with closing(Store(self._spec, self._client)) as store:
+                store.create(output)
 
     def preview(
         self,
@@ -301,29 +323,7 @@ class Pipeline:
         PipelineError
             If it was started elsewhere, or its state cannot be continued.
         """
-        from strandline._pipelines.runner import Runner
-
-        if until not in (None, "latest", "end"):
-            sentence = f'until is {until!r}: it must be "latest", "end" or None'
-            raise ValueError(sentence)
-        stop_earlier(self._client, self.name)
-        return Runner(self._spec, self._query(), self._client, until).run()
-
-    def start(self) -> LivePipeline:
-        """Run it in a thread, in place of a pipeline of this name that this process has started.
-
-        It returns once the pipeline has fixed its start, so ``start="latest"`` includes each record that is sent later.
-
-        Returns
-        -------
-        LivePipeline
-            A notebook shows its newest rows, rate, lag and rejected rows. It has `status()`, `wait(timeout)`, `stop()`
-            and `running`, and stops at the end of a ``with`` block. The methods raise the error that has ended it.
-        """
-        from strandline._pipelines.runner import Runner
-
-        stop_earlier(self._client, self.name)
-        return LivePipeline(Runner(self._spec, self._query(), self._client))
+        return super().run(until)
 
     def reset(self, start: Position | None = None) -> None:
         """Stop it wherever it runs, and forget its state. What it has written stays, and may be written again.
@@ -336,7 +336,7 @@ class Pipeline:
         from strandline._pipelines.starts import fixed
         from strandline._pipelines.store import Store
 
-        stop_earlier(self._client, self.name)
+        self._stop_earlier()
         state = {} if start is None else fixed(self._spec, self._client, start)
         with closing(Store(self._spec, self._client)) as store:
             with suppress(PipelineError):  # a state in an unknown format is forgotten too

@@ -5,6 +5,9 @@
 | `grid` | the boundaries of windows |
 | `sql` | what DuckDB's parser says about a query |
 | `specs` | the description of a pipeline and its inputs, checked |
+| `live` | a job in a thread, and its display |
+| `job` | what pipelines, sinks and captures share: `run`, `start`, the status and the retries |
+| `states` | reads the topic with the state of a job |
 | `times` | converts a time column to milliseconds |
 | `fields` | joins the columns of rows that were read at different times |
 | `lanes` | the clock of one partition, and which of its rows are late |
@@ -23,9 +26,8 @@
 | `store` | writes output, rejected rows, watermarks and the state in one transaction |
 | `topics` | tries the permissions and configs of the topics |
 | `steps` | reads, closes windows, calls the query and commits |
-| `runner` | the loop of steps, with its retries |
+| `runner` | the loop of steps |
 | `preview` | runs the query without writing |
-| `live` | a pipeline in a thread, and its display |
 | `service` | `strandline run` |
 
 The modules from `lanes` to `idle` are state machines without I/O.

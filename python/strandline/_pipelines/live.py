@@ -1,10 +1,11 @@
-"""A pipeline that runs in a thread, and how a notebook shows it."""
+"""A job that runs in a thread, and how a notebook shows it."""
 
 from __future__ import annotations
 
 import atexit
 import html
 import logging
+import math
 import sys
 import threading
 import time
@@ -14,22 +15,26 @@ from strandline._arguments import convert
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from typing_extensions import Self
 
-    from strandline._pipelines.runner import Runner
+    from strandline._pipelines.job import BaseRunner
     from strandline._pipelines.specs import PipelineStatus
     from strandline.typing import Duration
 
 LOG = logging.getLogger("strandline")
-# The pipelines that run in this process, by cluster and name.
-_RUNNING: dict[tuple[str, str], LivePipeline] = {}
+# The jobs that run in this process, by cluster, kind and name.
+_RUNNING: dict[tuple[str, str, str], LivePipeline] = {}
 # How often a display is updated, in seconds.
 REFRESH = 1.0
+# How long a job that is stopped may wait within its step, in seconds.
+PATIENCE = 3.0
 
 
-def stop_earlier(client: Any, name: str) -> None:
-    """Stop the pipeline of this name that this process has started before, as when a notebook's cell runs again."""
-    if (earlier := _RUNNING.get((client.bootstrap_servers, name))) is not None:
+def stop_earlier(client: Any, kind: str, name: str) -> None:
+    """Stop the job of this name that this process has started before, as when a notebook's cell runs again."""
+    if (earlier := _RUNNING.get((client.bootstrap_servers, kind, name))) is not None:
         earlier._halt()
 
 
@@ -40,7 +45,7 @@ def _stop_all() -> None:
 
 
 class LivePipeline:
-    """A pipeline that runs in a thread; created by `Pipeline.start`.
+    """A pipeline, a sink or a capture that runs in a thread; created by their method `start`.
 
     A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
     the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
@@ -48,17 +53,17 @@ class LivePipeline:
 
     __module__ = "strandline"
 
-    def __init__(self, runner: Runner) -> None:
-        """Start the thread, and wait until the pipeline has saved its start or has failed."""
+    def __init__(self, runner: BaseRunner, is_cancelled: Callable[[], object] = bool) -> None:
+        """Start the thread, and wait until the job has saved its start or has failed, or the wait is cancelled."""
         self._runner = runner
-        self._key = (runner.client.bootstrap_servers, runner.spec.name)
+        self._key = (runner.client.bootstrap_servers, runner.kind, runner.name)
         self._error: BaseException | None = None
         self._ended = threading.Event()
         self._last = (time.monotonic(), 0, 0.0)
         _RUNNING[self._key] = self
-        threading.Thread(target=self._run, name=f"strandline-pipeline-{runner.spec.name}", daemon=True).start()
+        threading.Thread(target=self._run, name=f"strandline-{runner.kind}-{runner.name}", daemon=True).start()
         try:
-            while not runner.begun.wait(0.1):
+            while not runner.begun.wait(0.1) and not is_cancelled():
                 pass
         except BaseException:
             runner.stopping.set()
@@ -69,10 +74,10 @@ class LivePipeline:
             self._runner.run()
         except BaseException as error:  # status, wait and stop raise it
             if isinstance(error, ClosedError) and not self._runner.has_query_failed:
-                LOG.info("pipeline %r has stopped with its cluster", self._key[1])
+                LOG.info("%s has stopped with its cluster", self._runner.title)
             else:
                 self._error = error
-                LOG.error("pipeline %r has stopped: %s", self._key[1], error)
+                LOG.error("%s has stopped: %s", self._runner.title, error)
         finally:
             if _RUNNING.get(self._key) is self:
                 del _RUNNING[self._key]
@@ -81,7 +86,9 @@ class LivePipeline:
 
     def _halt(self, timeout: float | None = None) -> None:
         self._runner.stopping.set()
-        self._ended.wait(timeout)
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        while not self._ended.wait(min(PATIENCE, deadline - time.monotonic())) and time.monotonic() < deadline:
+            self._runner.interrupt()
 
     @property
     def running(self) -> bool:
@@ -105,7 +112,7 @@ class LivePipeline:
         return self.status()
 
     def __enter__(self) -> Self:
-        """Return the pipeline itself."""
+        """Return the job itself."""
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -121,7 +128,8 @@ class LivePipeline:
         state = state if self._error is None else f"failed: {self._error}"
         counts = f"{status.read:,} read, {status.written:,} written, {status.rejected:,} rejected, lag {status.lag:,}"
         counts += f", {status.waiting:,} waiting in open windows" if status.waiting else ""
-        return f"Pipeline {self._key[1]!r}: {state}; {counts}"
+        counts += "" if status.wal_bytes is None else f" bytes, the slot holds {status.wal_bytes:,} bytes of WAL"
+        return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:
         from strandline._pipelines.store import printable

@@ -1,4 +1,4 @@
-"""`strandline run FILE.py`: runs the pipelines that a file defines, as a service."""
+"""`strandline run FILE.py`: runs the pipelines, sinks and captures that a file defines, as a service."""
 
 from __future__ import annotations
 
@@ -9,25 +9,22 @@ import signal
 import sys
 import threading
 import traceback
-from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from strandline._pipelines.job import BaseJob
+from strandline._pipelines.live import LivePipeline
 from strandline._pipelines.specs import PipelineError
 from strandline.errors import KafkaError
-from strandline.pipeline import Pipeline
-
-if TYPE_CHECKING:
-    from strandline._pipelines.live import LivePipeline
 
 # The name after `strandline_pipeline_`, the field of the status, the type and the text of each metric.
 METRICS = [
     ("rows_read_total", "read", "counter", "Rows that were read."),
     ("rows_written_total", "written", "counter", "Rows that were committed to the output."),
-    ("rows_rejected_total", "rejected", "counter", "Rows that were sent to the topic of rejected rows."),
+    ("rows_rejected_total", "rejected", "counter", "Rows that were sent to the topic or table of rejected rows."),
     ("rows_waiting", "waiting", "gauge", "Rows in open windows."),
-    ("lag", "lag", "gauge", "Offsets that are not read yet."),
+    ("lag", "lag", "gauge", "Offsets that are not read yet; for a capture, bytes of WAL."),
+    ("wal_bytes", "wal_bytes", "gauge", "Bytes of WAL that the slot of a capture keeps on the server's disk."),
 ]
 
 
@@ -36,8 +33,10 @@ def metrics(running: dict[str, LivePipeline]) -> str:
     lines = []
     for name, field, kind, text in METRICS:
         name = f"strandline_pipeline_{name}"
-        lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
-        lines += [f'{name}{{pipeline="{it}"}} {getattr(live._runner.status, field)}' for it, live in running.items()]
+        values = {it: getattr(live._runner.status, field) for it, live in running.items()}
+        samples = [f'{name}{{pipeline="{it}"}} {value}' for it, value in values.items() if value is not None]
+        if samples or field != "wal_bytes":
+            lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}", *samples]
     return "\n".join(lines) + "\n"
 
 
@@ -71,7 +70,8 @@ def _serve(address: str, running: dict[str, LivePipeline]) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
-    parser = argparse.ArgumentParser("strandline run", description="Run the pipelines in the variables of a file.")
+    description = "Run the pipelines, sinks and captures in the variables of a file."
+    parser = argparse.ArgumentParser("strandline run", description=description)
     parser.add_argument("file", type=Path, metavar="FILE.py")
     until = "catch up and end, instead of waiting for SIGTERM; end also closes the open windows"
     parser.add_argument("--until", choices=["latest", "end"], help=until)
@@ -83,20 +83,22 @@ def main(arguments: list[str]) -> int:
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     sys.path.insert(0, str(given.file.resolve().parent))
-    found: dict[str, Pipeline] = {}
+    found: dict[str, BaseJob] = {}
     for value in runpy.run_path(str(given.file)).values():
         items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
-        for it in (it for it in items if isinstance(it, Pipeline)):
-            if found.setdefault(it.name, it) is not it:
-                parser.error(f"{given.file} has two pipelines named {it.name!r}: rename one")
+        for it in (it for it in items if isinstance(it, BaseJob)):
+            if (other := found.setdefault(it.name, it)) is not it:
+                kind = it._kind if it._kind == other._kind else "job"
+                parser.error(f"{given.file} has two {kind}s named {it.name!r}: rename one")
     if not found:
-        parser.error(f"{given.file} has no pipeline: assign the result of client.pipeline(...) to a variable")
+        advice = "assign the result of client.pipeline(...), sink(...) or capture(...) to a variable"
+        parser.error(f"{given.file} has no pipeline: {advice}")
     try:
         found = _in_order(found)
         _create_links(list(found.values()))
         if given.until:
-            for name, pipeline in found.items():
-                print(f"{name}: {pipeline.run(until=given.until)}")
+            for name, job in found.items():
+                print(f"{name}: {job.run(until=given.until)}")
         else:
             _follow(found, given.metrics)
     except (PipelineError, KafkaError, OSError) as error:
@@ -108,34 +110,25 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
-def _reads(pipeline: Pipeline) -> set[str]:
-    return {it.topic for it in pipeline._spec.rows.values()} | {it.topic for it in pipeline._spec.tables.values()}
-
-
-def _in_order(pipelines: dict[str, Pipeline]) -> dict[str, Pipeline]:
-    """Put each pipeline after those whose output it reads, so that `--until` leaves nothing between them."""
-    waiting, ordered = list(pipelines.values()), {}
+def _in_order(jobs: dict[str, BaseJob]) -> dict[str, BaseJob]:
+    """Put each job after those whose topics it reads, so that `--until` leaves nothing between them."""
+    waiting, ordered = list(jobs.values()), {}
     while waiting:
-        free = (it for it in waiting if not any(of is not it and of._spec.output in _reads(it) for of in waiting))
+        free = (it for it in waiting if not any(of is not it and any(map(of._writes, it._reads())) for of in waiting))
         first = next(free, waiting[0])
         waiting.remove(first)
         ordered[first.name] = first
     return ordered
 
 
-def _create_links(pipelines: list[Pipeline]) -> None:
-    """Create the outputs that other pipelines read, because pipelines that read each other would wait for ever."""
-    from strandline._pipelines.store import Store
-
-    for pipeline in pipelines:
-        read = {topic for it in pipelines if it is not pipeline for topic in _reads(it)}
-        if (output := pipeline._spec.output) is not None and output in read:
-            with closing(Store(pipeline._spec, pipeline._client)) as store:
-                store.create(output)
+def _create_links(jobs: list[BaseJob]) -> None:
+    """Create the outputs that other jobs read, because pipelines that read each other would wait for ever."""
+    for job in jobs:
+        job._create_outputs({topic for it in jobs if it is not job for topic in it._reads()})
 
 
-def _follow(pipelines: dict[str, Pipeline], address: str | None) -> None:
-    """Run pipelines until a signal arrives, or one of them fails."""
+def _follow(jobs: dict[str, BaseJob], address: str | None) -> None:
+    """Run jobs until a signal arrives, or one of them fails."""
     signals: list[int] = []
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _frame: signals.append(number))
@@ -144,9 +137,10 @@ def _follow(pipelines: dict[str, Pipeline], address: str | None) -> None:
         _serve(address, running)
     try:
         # Readers first: one that starts at "latest" would miss what the others write before that.
-        for name, pipeline in reversed(pipelines.items()):
-            running[name] = pipeline.start()
-        print(f"running: {', '.join(pipelines)}", flush=True)
+        for name, job in reversed(jobs.items()):
+            job._stop_earlier()
+            running[name] = LivePipeline(job._new_runner(None), lambda: signals)
+        print(f"running: {', '.join(jobs)}", flush=True)
         while not signals and all(live.running for live in running.values()):
             next(iter(running.values())).wait(0.1)
     finally:

@@ -37,17 +37,20 @@ class _Counts(NamedTuple):
 
 
 class PipelineStatus(_Counts):
-    """What a pipeline has done since it was started.
+    """What a pipeline, a sink or a capture has done since it was started.
 
     ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
     ``closed`` the end of its last closed window in milliseconds since 1970. As a tuple it has these five.
 
     A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
     These two include the rows that an earlier run has left waiting.
+
+    The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
     """
 
     used = 0
     waiting = 0
+    wal_bytes: int | None = None
 
     @property
     def closed_at(self) -> datetime | None:
@@ -59,7 +62,8 @@ class PipelineStatus(_Counts):
 
     def __repr__(self) -> str:
         """Show all counts."""
-        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting})"
+        wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
+        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting}{wal})"
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:

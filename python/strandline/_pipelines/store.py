@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pyarrow as pa
 
 from strandline import errors
+from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
+from strandline._pipelines.job import OF_PRODUCER
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.outputs import for_schema, warn_of_float_keys
 from strandline._pipelines.specs import PipelineError
@@ -35,27 +37,12 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 FORMAT = 1
-# How often to look whether the markers of a transaction are written, in seconds.
-MARKERS = 0.002
-# The longest wait for them at the end of a run, in seconds.
+# The longest wait for the markers of a transaction at the end of a run, in seconds.
 SETTLING = 10.0
-# The longest wait until a broker knows a new topic, in seconds.
-SPREADING = 10.0
 # The longest time without a transaction, in seconds. The console shows by these that a pipeline runs.
 HEARTBEAT = 10.0
 # The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
 LARGE = 128 << 10
-# Small segments, because only closed ones are compacted.
-_STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
-# The errors after which only a new producer can go on: it was fenced, its transaction has timed out, or the brokers
-# have forgotten its transactional id after a week without a transaction.
-OF_PRODUCER = (
-    errors.InvalidTxnStateError,
-    errors.ProducerFencedError,
-    errors.InvalidProducerEpochError,
-    errors.InvalidProducerIdMappingError,
-    errors.TransactionAbortableError,
-)
 
 
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
@@ -100,17 +87,10 @@ def state_topic_id(spec: Spec, client: Any) -> str | None:
 
 def last_state(spec: Spec, client: Any) -> dict[str, Any] | None:
     """Return the last state that readers can see as committed."""
-    scan = client.topic(spec.state_topic).scan
-    (first, end), count = scan(columns=["offset"]).ranges[0], 16
-    while first < end:
-        start = max(first, end - count)
-        if values := scan(start, end, partitions=[0], columns=["value"]).to_pyarrow()["value"]:
-            state: dict[str, Any] = json.loads(values[-1].as_py())
-            if state.get("format") != FORMAT:
-                raise spec.needs_reset(f"its state has format {state.get('format')}, not {FORMAT}")
-            return state
-        end, count = start, count * 4
-    return None
+    state = states.last(client.topic(spec.state_topic))
+    if state is not None and state.get("format") != FORMAT:
+        raise spec.needs_reset(f"its state has format {state.get('format')}, not {FORMAT}")
+    return state
 
 
 class Store:
@@ -127,7 +107,7 @@ class Store:
         # The offsets of the last transaction, and its time.
         self._offsets: dict[TopicPartition, int] = {}
         self._committed_at = time.monotonic()
-        self.create(spec.state_topic, partitions=1, config=_STATE_CONFIGS)
+        self.create(spec.state_topic, partitions=1, config=states.STATE_CONFIGS)
         self._check_state_topic()
         self._producer = client.producer(transactional_id=spec.name, linger_ms=0)
         self._group = client.consumer(group_id=spec.name, enable_auto_commit=False)
@@ -139,21 +119,11 @@ class Store:
             raise
 
     def _check_state_topic(self) -> None:
-        """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
-        with suppress(errors.TopicAuthorizationFailedError):
-            policy = self.once_known(self.client.topic(self.spec.state_topic).configs)["cleanup.policy"].value
-            if policy != "compact":
-                sentence = f"cleanup.policy of topic {self.spec.state_topic} is {policy}: it must be compact"
-                raise PipelineError(f"{sentence}, because pipeline {self.spec.name!r} keeps its state there")
+        states.check_compacted(self.client.topic(self.spec.state_topic), f"pipeline {self.spec.name!r}", self.pause)
 
     def once_known(self, ask: Callable[[], _T]) -> _T:
         """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
-        deadline = time.monotonic() + SPREADING
-        while time.monotonic() < deadline:
-            with suppress(errors.UnknownTopicOrPartitionError):
-                return ask()
-            self.pause(0.05)
-        return ask()
+        return states.once_known(ask, self.pause)
 
     def close(self) -> None:
         """Close its clients."""
@@ -190,17 +160,9 @@ class Store:
 
         A commit returns before its markers are in the partitions.
         """
-        scan = self.client.topic(topic).scan
         if topic not in self._written:
-            ranges = scan(columns=["offset"], isolation="read_uncommitted").ranges
-            self._written[topic] = {partition: end for partition, (_, end) in ranges.items()}
-        pause = MARKERS
-        while time.monotonic() < deadline:
-            found: dict[int, tuple[int, int]] = scan(columns=["offset"]).ranges
-            if all(found[partition][1] >= end for partition, end in self._written[topic].items()):
-                return
-            self.pause(pause)
-            pause = min(2 * pause, 0.1)
+            self._written[topic] = states.ends(self.client.topic(topic))
+        states.await_markers(self.client.topic(topic), self._written[topic], self.pause, deadline)
 
     def settle_all(self) -> None:
         """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""

@@ -28,7 +28,7 @@ def exists(client: Any, topic: str) -> bool:
         return False
 
 
-def _configs(client: Any, topic: str) -> dict[str, str]:
+def configs_of(client: Any, topic: str) -> dict[str, str]:
     """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
     try:
         return {name: entry.value for name, entry in client.topic(topic).configs().items()}
@@ -38,7 +38,7 @@ def _configs(client: Any, topic: str) -> dict[str, str]:
 
 def _retention(client: Any, topic: str) -> int | None:
     """Return the milliseconds after which a topic deletes records, if it is known to do so."""
-    configs = _configs(client, topic)
+    configs = configs_of(client, topic)
     retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
     return retention if retention >= 0 else None
 
@@ -89,12 +89,12 @@ def open_output(store: Store, topic: str, saved: Mark | None) -> Mark | None:
     spec, client, marks = store.spec, store.client, topic_of(topic)
     store.create(topic)
     problem = _problem_of_writing(store, topic)
-    if problem is None and not spec.keys_of(topic) and "compact" in _configs(client, topic).get("cleanup.policy", ""):
+    if problem is None and not spec.keys_of(topic) and "compact" in configs_of(client, topic).get("cleanup.policy", ""):
         problem = f"has no key= for topic {topic}, which is compacted"
     if problem is not None:
         warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
     problem = _problem_of_writing(store, marks, partitions=1, config=_WATERMARK_CONFIGS)
-    if problem is None and _configs(client, marks).get("cleanup.policy", "compact") != "compact":
+    if problem is None and configs_of(client, marks).get("cleanup.policy", "compact") != "compact":
         problem = f"needs cleanup.policy=compact for topic {marks}"
     if problem is not None:
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
