@@ -75,11 +75,17 @@ from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
     from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, table
+    from strandline.postgres import Capture, Sink
 else:
     _OF_PIPELINES = ("LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table")
+    _OF_POSTGRES = ("Capture", "Sink")
 
     def __getattr__(name: str) -> object:
-        """Import pipelines at their first use, so that other programs start faster."""
+        """Import pipelines and connectors at their first use, so that other programs start faster."""
+        if name in _OF_POSTGRES:
+            import strandline.postgres
+
+            return getattr(strandline.postgres, name)
         if name not in _OF_PIPELINES:
             raise AttributeError(f"module 'strandline' has no attribute {name!r}", name=name)
         import strandline.pipeline
@@ -87,8 +93,8 @@ else:
         return getattr(strandline.pipeline, name)
 
     def __dir__() -> list[str]:
-        """List the names of pipelines too."""
-        return [*globals(), *_OF_PIPELINES]
+        """List the names of pipelines and connectors too."""
+        return [*globals(), *_OF_PIPELINES, *_OF_POSTGRES]
 
 
 __all__ = [
@@ -100,6 +106,7 @@ __all__ = [
     "AsyncQueue",
     "AsyncTransaction",
     "Broker",
+    "Capture",
     "Client",
     "Clock",
     "Cluster",
@@ -127,6 +134,7 @@ __all__ = [
     "RequestFault",
     "Requests",
     "Scan",
+    "Sink",
     "StrandlineError",
     "Stream",
     "Topic",

@@ -178,6 +178,26 @@ class PipelineOptions(_Inputs, total=False):
     memory: Size
 
 
+CapturedTables: TypeAlias = str | Sequence[str] | Mapping[str, Sequence[str] | None]
+"""The tables of a capture. A dict has the columns of each table, or `None` for all of them."""
+
+
+class _Target(TypedDict):
+    table: str
+
+
+class SinkOptions(_Target, total=False):
+    """The keywords of `Sink`, of which `table` is required."""
+
+    key: str | Sequence[str] | None
+    columns: Sequence[str] | Mapping[str, str] | None
+    key_format: Format | Literal["schema"]
+    value_format: Literal["json", "schema", "debezium"]
+    errors: Literal["raise", "reject"]
+    start: Position
+    batch_rows: int
+
+
 __all__ = [
     "ArrowArray",
     "ArrowSchema",
@@ -185,6 +205,7 @@ __all__ = [
     "AsyncRebalanceCallback",
     "Buffer",
     "Bytes",
+    "CapturedTables",
     "ConfigValue",
     "Configs",
     "Dataclass",
@@ -210,6 +231,7 @@ __all__ = [
     "Position",
     "RebalanceCallback",
     "Settings",
+    "SinkOptions",
     "Size",
     "TopicName",
     "Topics",

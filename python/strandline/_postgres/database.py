@@ -1,0 +1,129 @@
+"""Connections to PostgreSQL, and which of its errors may pass."""
+
+from __future__ import annotations
+
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from strandline._pipelines.job import BaseRunner
+from strandline._pipelines.specs import PipelineError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._pipelines.specs import PipelineStatus
+
+Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
+
+# Without these, a connection to a host that has vanished would wait for hours. The URL may set others.
+_NETWORK = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10", "keepalives_count": "3"}
+# The texts of values must not depend on the server's defaults, and timeouts for applications must not end a long step.
+_SETTINGS = {
+    "timezone": "UTC",
+    "datestyle": "ISO, YMD",
+    "intervalstyle": "iso_8601",
+    "bytea_output": "hex",
+    "extra_float_digits": "3",
+    "default_transaction_isolation": "read committed",
+    "statement_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+}
+# The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
+# a slot that another backend holds, and a standby that has not been promoted yet.
+_PASSING = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
+
+
+def quoted(*names: str) -> str:
+    """Return an identifier of these parts."""
+    return ".".join('"' + name.replace('"', '""') + '"' for name in names)
+
+
+def table_name(given: str) -> str:
+    """Return the identifier of `table` or `schema.table`."""
+    return quoted(*given.split(".", 1))
+
+
+def one(db: Connection, query: str, *values: object) -> Any:
+    """Return the first value of a query's result, or `None` if it has no row."""
+    row = db.execute(query, values or None).fetchone()
+    return None if row is None else row[0]
+
+
+def reason(error: psycopg.Error) -> str:
+    """Return the server's message and its detail, without the statement."""
+    parts = [error.diag.message_primary or str(error), error.diag.message_detail]
+    return " ".join(": ".join(filter(None, parts)).split())
+
+
+def end_other_backends(db: Connection, pid: int | None = None) -> None:
+    """End the other connections of this job, or one of them, because a frozen process keeps its locks."""
+    query = """
+        SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE pid <> pg_backend_pid() AND pid = coalesce($1::integer, pid) AND usename = session_user
+            AND datname = current_database() AND application_name = current_setting('application_name')"""
+    db.execute(query, [pid])
+
+
+class DatabaseRunner(BaseRunner):
+    """A run of a job that uses a database."""
+
+    def __init__(self, name: str, url: str, client: Any, until: str | None) -> None:
+        """Create it; sends no request yet."""
+        super().__init__(name, client, until)
+        self._url = url
+        self._connections: list[Connection] = []
+
+    def _options(self) -> dict[str, Any]:
+        """Return the options beside the URL. libpq's messages about a malformed URL may quote the password."""
+        with suppress(psycopg.Error):
+            given = conninfo_to_dict(self._url)
+            hosts, ports = (str(given.get(part, "")) for part in ("host", "port"))
+            if "@" not in hosts[1:] and not ports.strip("0123456789,"):
+                own = {"application_name": f"strandline {self.kind} {self.name}"[:63], "client_encoding": "UTF8"}
+                return {name: value for name, value in _NETWORK.items() if name not in given} | own
+        advice = "it must be like postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
+        raise PipelineError(f"the URL of {self.title} is malformed: {advice}")
+
+    @contextmanager
+    def connect(self, **options: Any) -> Iterator[Connection]:
+        """Open a connection, whose statements have the placeholders `$1`, `$2` and so on."""
+        options |= {"autocommit": True, "prepare_threshold": None, "cursor_factory": psycopg.RawCursor}
+        with closing(psycopg.connect(self._url, **self._options(), **options)) as db:
+            self._connections.append(db)
+            try:
+                db.execute("; ".join(f"SET {name} = '{value}'" for name, value in _SETTINGS.items()))
+                yield db
+            finally:
+                self._connections.remove(db)
+
+    def interrupt(self) -> None:
+        """Cancel the statements that run, such as one that waits for a lock."""
+        for db in list(self._connections):
+            with suppress(psycopg.Error):
+                db.cancel_safe(timeout=2)
+
+    def may_pass(self, error: Exception) -> bool:
+        """Return whether another attempt may succeed after this error."""
+        if not isinstance(error, psycopg.Error):
+            return super().may_pass(error)
+        return error.sqlstate.startswith(_PASSING) if error.sqlstate else isinstance(error, psycopg.OperationalError)
+
+    @contextmanager
+    def explained(self) -> Iterator[None]:
+        """Raise the errors of the database as those of a job."""
+        try:
+            yield
+        except psycopg.Error as error:
+            raise PipelineError(f"{self.title} cannot use its database: {reason(error)}") from error
+
+    def run(self) -> PipelineStatus:
+        """Run until it is stopped, or has caught up."""
+        with self.explained():
+            return super().run()
+
+    def needs_reset(self, problem: str, effect: str) -> PipelineError:
+        """Return the error for a state that cannot be continued."""
+        return PipelineError(f"{self.title} cannot continue, because {problem}: after reset() {effect}")

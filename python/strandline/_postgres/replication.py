@@ -1,0 +1,171 @@
+"""PostgreSQL's streaming replication protocol, and version 1 of the messages of pgoutput."""
+
+from __future__ import annotations
+
+import selectors
+import struct
+import time
+from typing import TYPE_CHECKING, Any
+
+import psycopg
+from psycopg.pq import ExecStatus
+
+from strandline._postgres.database import quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+
+    from strandline._postgres.database import Connection
+
+# The server ends a connection that sends no reply for so long. A batch may wait for the brokers meanwhile.
+SENDER_TIMEOUT = "60s"
+# The time between replies, in seconds.
+REPLY = 0.25
+# The milliseconds from 1970 to 2000, where PostgreSQL's clock begins.
+_EPOCH = 946_684_800_000
+# A message of pgoutput follows the byte `w`, two LSNs and a time.
+START = 25
+_LENGTH = struct.Struct(">I").unpack_from
+_NULL, _UNCHANGED = b"nu"
+
+# The texts of a row's columns.
+Row = list[bytes | None]
+
+
+def lsn_of(text: str) -> int:
+    """Return the number of an LSN such as `16/B374D848`."""
+    high, low = text.split("/")
+    return int(high, 16) << 32 | int(low, 16)
+
+
+def _error(result: Any) -> psycopg.Error:
+    if result is None or result.status != ExecStatus.FATAL_ERROR or not result.error_field(ord("C")):
+        return psycopg.OperationalError("the server has ended the connection")
+    return psycopg.errors.error_from_result(result)
+
+
+def copied(db: Connection, query: str, count: int, size: int) -> Generator[bytes, None, None]:
+    """Yield the rows of a query as CSV, in parts of at most `count` rows and about `size` bytes.
+
+    This is psycopg's `copy` without a generator for each row, which would take more time than the rest of a snapshot.
+    """
+    with db.cursor().copy(f"COPY ({query}) TO STDOUT (FORMAT csv, FORCE_QUOTE *)") as copy:
+        part, rows, ready = bytearray(), 0, db.pgconn.get_copy_data
+        while True:
+            length, row = ready(1)
+            if length == -1:
+                results = list(iter(db.pgconn.get_result, None))
+                if not results or results[0].status != ExecStatus.COMMAND_OK:
+                    raise _error(results[0] if results else None)
+                break
+            if length == 0 and not (row := memoryview(copy.read())):
+                break
+            part += row
+            if (rows := rows + 1) >= count or len(part) >= size:
+                yield bytes(part)
+                part, rows = bytearray(), 0
+    if part:
+        yield bytes(part)
+
+
+class Stream:
+    """The changes of a slot after an LSN. `confirmed` is the LSN up to which the server may forget them."""
+
+    def __init__(self, db: Connection, name: str, lsn: int) -> None:
+        """Start to stream on a replication connection."""
+        db.execute(f"SET wal_sender_timeout = '{SENDER_TIMEOUT}'")
+        options = f"(proto_version '1', publication_names '{quoted(name)}')"
+        command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
+        self._connection, self.confirmed, self._replied_at = db.pgconn, lsn, 0.0
+        if (result := self._connection.exec_(command.encode())).status != ExecStatus.COPY_BOTH:
+            raise _error(result)
+
+    def messages(self, wait: float) -> Iterator[bytes]:
+        """Wait at most so many seconds for data, and yield the messages that one read of the socket completes."""
+        if time.monotonic() > self._replied_at + REPLY:
+            self.reply()
+        read = self._connection.get_copy_data
+        length, message = read(1)
+        if length == 0:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._connection.socket, selectors.EVENT_READ)
+                selector.select(wait)
+            self._connection.consume_input()
+            length, message = read(1)
+        while length > 0:
+            yield bytes(message)
+            length, message = read(1)
+        if length < 0:
+            raise _error(self._connection.get_result())
+
+    def reply(self) -> None:
+        """Confirm the LSN, and ask for a keepalive, which has the LSN that the server has decoded."""
+        now = int(time.time() * 1000 - _EPOCH) * 1000
+        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, True))
+        self._connection.flush()
+        self._replied_at = time.monotonic()
+
+
+def keepalive(message: bytes) -> tuple[int, bool]:
+    """Return the LSN of a keepalive, and whether the server waits for a reply."""
+    lsn, _, is_urgent = struct.unpack_from(">Qq?", message, 1)
+    return lsn, is_urgent
+
+
+def begin(message: bytes) -> tuple[int, int]:
+    """Return the LSN of a transaction's commit, and its time in milliseconds since 1970."""
+    lsn, micros = struct.unpack_from(">Qq", message, START + 1)
+    return lsn, micros // 1000 + _EPOCH
+
+
+def commit(message: bytes) -> int:
+    """Return the LSN after a transaction."""
+    return int(struct.unpack_from(">Q", message, START + 10)[0])
+
+
+def table_of(message: bytes) -> int:
+    """Return the id of the table of a Relation, Insert, Update or Delete."""
+    return int(_LENGTH(message, START + 1)[0])
+
+
+def relation(message: bytes) -> dict[str, list[int]]:
+    """Return the type and its modifier for each column of a Relation."""
+    at = message.index(0, message.index(0, START + 5) + 1) + 2
+    count, at, columns = struct.unpack_from(">H", message, at)[0], at + 2, {}
+    for _ in range(count):
+        end = message.index(0, at + 1)
+        columns[message[at + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
+        at = end + 9
+    return columns
+
+
+def truncated(message: bytes) -> tuple[int, ...]:
+    """Return the ids of the tables of a Truncate."""
+    return struct.unpack_from(f">{_LENGTH(message, START + 1)[0]}I", message, START + 6)
+
+
+def rows(message: bytes) -> tuple[Row | None, Row | None]:
+    """Return the whole old row and the new row of a change. An unchanged TOASTed value is taken from the old row."""
+    part, at, old = message[START + 5 : START + 6], START + 6, None
+    if part != b"N":
+        old, at = _row(message, at, None)
+        old, at = old if part == b"O" else None, at + 1
+    return old, _row(message, at, old)[0] if at < len(message) else None
+
+
+def _row(message: bytes, at: int, old: Row | None) -> tuple[Row, int]:
+    row: Row = []
+    count, at = message[at] << 8 | message[at + 1], at + 2
+    for index in range(count):
+        kind = message[at]
+        if kind == _NULL:
+            row.append(None)
+            at += 1
+        elif kind == _UNCHANGED:
+            row.append(old[index] if old else None)
+            at += 1
+        else:
+            start = at + 5
+            at = start + _LENGTH(message, at + 1)[0]
+            row.append(message[start:at])
+    return row, at

@@ -1,0 +1,329 @@
+"""The state and the steps of a sink.
+
+Crash: a step is one transaction of the database, with the next offsets, the rows and the rejected rows. It first
+updates the row of the state where the run's id matches, so a run that was replaced writes nothing.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import psycopg
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._pipelines import states
+from strandline._pipelines.inputs import topic_id
+from strandline._pipelines.job import RETRY
+from strandline._pipelines.specs import OF_RECORDS, PipelineError
+from strandline._pipelines.topics import configs_of, exists
+from strandline._postgres import target as targets
+from strandline._postgres.database import DatabaseRunner, end_other_backends, one, quoted, reason, table_name
+from strandline._postgres.rows import Reader
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._pipelines.inputs import Ranges
+    from strandline._postgres.database import Connection
+    from strandline._postgres.specs import SinkSpec
+    from strandline._postgres.target import Target
+    from strandline.scan import Scan
+
+# The pause of a sink that has caught up, and the time after which an idle one looks at its state, in seconds.
+POLL, CHORES = 0.1, 5.0
+# `unread_since` is a time, in seconds since 1970, at which the topic had no record after the offsets.
+_TABLES = {
+    "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
+    "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
+    "strandline_rejected": 'name text, topic text, partition integer, "offset" bigint, reason text, value bytea',
+}
+# A partition, an offset, and why the record there does not fit.
+Rejection = tuple[int, int, str]
+
+
+class SinkRunner(DatabaseRunner):
+    """Runs a sink."""
+
+    kind = "sink"
+
+    def __init__(self, spec: SinkSpec, client: Any, until: str | None) -> None:
+        """Create it; sends no request yet."""
+        super().__init__(spec.name, spec.url, client, until)
+        self.spec, self.topic, self._start = spec, client.topic(spec.topic), spec.start
+        # The state, as the database has it.
+        self._offsets: dict[int, int] = {}
+        self._topic_id: str | None = None
+        self._unread_since = 0.0
+        # The offsets at which a run with `until` ends.
+        self._goal: dict[int, int] | None = None
+        # The offsets and counts of a step whose commit has got no answer yet.
+        self._pending: tuple[dict[int, int], dict[str, int]] | None = None
+        # The backend of the last attempt, which keeps its locks if only this side has lost the connection.
+        self._backend: int | None = None
+
+    def prepare(self) -> None:
+        """Check the table, and wait for the topic."""
+        is_missing = not exists(self.client, self.spec.topic)
+        with self.connect() as db:
+            self._describe(db)
+        if is_missing and self.until is None:
+            # All records of a topic that is created later are new.
+            self._start = "earliest" if isinstance(self._start, str) and self._start == "latest" else self._start
+            self.log_once("topic", f"waits for topic {self.spec.topic}, which does not exist")
+            self.begun.set()
+            while is_missing:
+                self.pause(RETRY)
+                try:
+                    is_missing = not exists(self.client, self.spec.topic)
+                except errors.KafkaError as error:
+                    if not error.retriable:
+                        raise
+
+    def _describe(self, db: Connection) -> Target:
+        spec = self.spec
+        if (target := targets.describe(db, spec)) is not None:
+            return target
+        names = [*(spec.columns or ())]
+        if not names:
+            with suppress(errors.KafkaError, ValueError):
+                scanned = self.topic.scan(value_format=spec.value_format).columns
+                own = [*OF_RECORDS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
+                names = [name.removeprefix("value.") for name in scanned if name not in own]
+        parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
+        parts += [f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})"] * bool(spec.key)
+        statement = f"CREATE TABLE {table_name(spec.table)} ({', '.join(parts)})"
+        raise PipelineError(f"table {spec.table} of {self.title} does not exist: complete and run {statement}")
+
+    def _needs_reset(self, problem: str) -> PipelineError:
+        return self.needs_reset(problem, "it begins at its start=, and the rows of the table stay")
+
+    def _scan(self, ranges: Ranges | None = None, **options: Any) -> Scan:
+        """Return a scan of these offsets, or of the whole topic. Refuse another topic than that of the state."""
+        bounds = [{partition: it[side] for partition, it in ranges.items()} for side in (0, 1)] if ranges else []
+        scan: Scan = self.topic.scan(*bounds, partitions=sorted(ranges) if ranges else None, **options)
+        if topic_id(scan) != self._topic_id:
+            raise self._needs_reset(f"topic {self.spec.topic} was deleted and created again")
+        for partition, offsets in (ranges or {}).items():
+            if scan.ranges.get(partition) != offsets:
+                raise self._needs_reset(f"offset {offsets[0]} of {self.spec.topic}-{partition} is not in the log")
+        return scan
+
+    def _claim(self, db: Connection, target: Target) -> None:
+        """Load the state, and write this run's id into it."""
+        state = quoted(target.schema, "strandline_state")
+        for name, columns in _TABLES.items():
+            if one(db, "SELECT to_regclass($1) IS NULL", quoted(target.schema, name)):
+                with db.transaction():
+                    # Two sinks that create the same table at once would fail in spite of IF NOT EXISTS.
+                    db.execute("SELECT pg_advisory_xact_lock(hashtext('strandline_state'))")
+                    db.execute(f"CREATE TABLE IF NOT EXISTS {quoted(target.schema, name)} ({columns})")
+        end_other_backends(db, self._backend if self.has_loaded_state else None)
+        self._backend = db.info.backend_pid
+        with db.transaction():
+            # If another process has taken the lock meanwhile, the next attempt ends that one too.
+            db.execute("SET LOCAL lock_timeout = '5s'")
+            columns = "run, topic, topic_id, table_oid, offsets, unread_since"
+            row = db.execute(f"SELECT {columns} FROM {state} WHERE name = $1 FOR UPDATE", [self.name]).fetchone()
+            self.check_owner(row[0] if row else None)
+            if row is None:
+                scan = self.topic.scan(self._start, columns=["offset"])
+                firsts = {partition: first for partition, (first, _) in scan.ranges.items()}
+                values = [self.name, self.id, self.spec.topic, topic_id(scan), target.oid, json.dumps(firsts)]
+                insert = f"INSERT INTO {state} (name, {columns}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
+                query = f"{insert} ON CONFLICT DO NOTHING RETURNING {columns}"
+                if (row := db.execute(query, [*values, time.time()]).fetchone()) is None:
+                    raise self.replaced()
+            run, topic, self._topic_id, oid, offsets, self._unread_since = row
+            if topic != self.spec.topic:
+                raise self._needs_reset(f"its topic was {topic} and not {self.spec.topic}")
+            if oid != target.oid:
+                raise self._needs_reset(f"table {self.spec.table} is not the one that it has written before")
+            if run != self.id:
+                db.execute(f"UPDATE {state} SET run = $2 WHERE name = $1", [self.name, self.id])
+        self.has_saved_id()
+        self._offsets = {int(partition): offset for partition, offset in offsets.items()}
+        self._count_committed()
+
+    def _count_committed(self) -> None:
+        """Add the counts of the last step to the status, if its commit has taken place."""
+        if self._pending is not None and self._pending[0] == self._offsets:
+            self.report(**{name: getattr(self.status, name) + count for name, count in self._pending[1].items()})
+        self._pending = None
+
+    def attempt(self) -> None:
+        """Continue from the state on a new connection."""
+        with self.connect() as db:
+            target = self._describe(db)
+            self._claim(db, target)
+            targets.create_stage(db, target)
+            self._ends()
+            self.has_begun()
+            self._show_offsets()
+            # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
+            milestone: tuple[float, dict[int, int]] | None = None
+            checked_at = time.monotonic()
+            while True:
+                now, ends = time.time(), self._ends()
+                milestone = milestone or (now, ends)
+                if all(self._offsets.get(partition, 0) >= end for partition, end in milestone[1].items()):
+                    self._unread_since, milestone = milestone[0], (now, ends)
+                if self.until is not None:
+                    ends = self._goal = self._goal or ends
+                unread = {at: (first, end) for at, end in ends.items() if (first := self._offsets.get(at, 0)) < end}
+                self.report(lag=sum(end - first for first, end in unread.values()))
+                if unread:
+                    if (found := self._describe(db)) != target:
+                        target = self._same_table(target, found)
+                        targets.create_stage(db, target)
+                    self._step(db, target, unread, milestone)
+                    checked_at = time.monotonic()
+                elif self.until is not None:
+                    return
+                elif time.monotonic() > checked_at + CHORES:
+                    state = quoted(target.schema, "strandline_state")
+                    if one(db, f"SELECT run FROM {state} WHERE name = $1", self.name) != self.id:
+                        raise self.replaced()
+                    checked_at = time.monotonic()
+                has_caught_up = all(self._offsets.get(partition, 0) >= end for partition, end in ends.items())
+                self.pause(POLL if has_caught_up and self.until is None else 0)
+
+    def _same_table(self, known: Target, found: Target) -> Target:
+        if found.oid != known.oid:
+            raise self._needs_reset(f"table {self.spec.table} was created again")
+        return found
+
+    def _ends(self) -> dict[int, int]:
+        """Return the ends of the committed records. Stop if a saved offset is outside the log."""
+        ranges = self._scan(columns=["offset"]).ranges
+        for partition, (first, end) in ranges.items():
+            offset = self._offsets.get(partition, 0)
+            if offset < first or (offset > end and offset > states.ends(self.topic)[partition]):
+                raise self._needs_reset(f"offset {offset} of {self.spec.topic}-{partition} is not in the log")
+        return {partition: end for partition, (_, end) in ranges.items()}
+
+    def _check_tombstones(self, unread: Ranges) -> None:
+        """Stop if compaction may have removed a tombstone that the sink has not read."""
+        configs = configs_of(self.client, self.spec.topic) if self.spec.key else {}
+        if "compact" not in configs.get("cleanup.policy", ""):
+            return
+        kept = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000
+        for partition, (first, _) in unread.items() if time.time() > self._unread_since + kept else ():
+            # The topic may have been quiet for most of that time, which a young record at the saved offset shows.
+            scan = self._scan({partition: (first, first + 1)}, columns=["timestamp"], isolation="read_uncommitted")
+            times = scan.to_pyarrow()["timestamp"].cast(pa.int64()).to_pylist()
+            if not times or (times[0] or 0) / 1000 + kept < time.time():
+                problem = f"it lags by more than min.compaction.lag.ms and delete.retention.ms of {self.spec.topic}"
+                effect = "it begins again. Empty the table first, because it may have rows that were deleted"
+                raise self.needs_reset(f"{problem}, so compaction may have removed tombstones", effect)
+
+    def _step(self, db: Connection, target: Target, unread: Ranges, milestone: tuple[float, dict[int, int]]) -> None:
+        self._check_tombstones(unread)
+        share = max(1, self.spec.batch_rows // len(unread))
+        ranges = {
+            at: (first, min(end, first + share)) for at, (first, end) in [*unread.items()][: self.spec.batch_rows]
+        }
+        rows, count, ends = Reader(self.spec, target, self._scan).read(ranges)
+        offsets = self._offsets | ends
+        is_reached = all(offsets.get(partition, 0) >= end for partition, end in milestone[1].items())
+        with db.transaction():
+            state, since = quoted(target.schema, "strandline_state"), milestone[0] if is_reached else self._unread_since
+            query = f"UPDATE {state} SET offsets = $3, unread_since = $4 WHERE name = $1 AND run = $2"
+            if not db.execute(query, [self.name, self.id, json.dumps(offsets), since]).rowcount:
+                raise self.replaced()
+            # A deferred constraint would fail at the commit, where no row can be named.
+            db.execute("SET CONSTRAINTS ALL IMMEDIATE")
+            rejected = self._write(db, target, rows) if rows.num_rows else []
+            if targets.oid_of(db, self.spec.table) != target.oid:
+                raise self._needs_reset(f"table {self.spec.table} was created again")
+            written = rows.num_rows - len(rejected)
+            self._pending = offsets, {"read": count, "written": written, "rejected": len(rejected)}
+        self._offsets = offsets
+        self._count_committed()
+        if rows.num_rows:
+            newest = rows.take(list(range(max(0, rows.num_rows - 10), rows.num_rows)))
+            self.newest = pa.table(newest.columns[: len(target.written)], [it.name for it in target.written])
+        self._show_offsets()
+
+    def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
+        """Write the rows that fit, and return the others. Without ``errors="reject"`` the first of those stops it."""
+        is_bad, stops = rows["reason"].is_valid(), self.spec.errors == "raise"
+        bad = rows.select(["partition", "offset", "reason"]).filter(is_bad)
+        if bad.num_rows:
+            rows = rows[: pc.index(is_bad, True).as_py()] if stops else rows.filter(pc.invert(is_bad))
+        rejected = []
+        for found in (self._misfits(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
+            for partition, offset, why in found:
+                if stops:
+                    record = f"the record at offset {offset} of {self.spec.topic}-{partition}"
+                    advice = 'Change the table, or let errors="reject" put such records into strandline_rejected'
+                    raise PipelineError(
+                        f"{self.title} cannot write {record} to table {self.spec.table}: {why}. {advice}"
+                    )
+                rejected.append((partition, offset, why))
+        if rejected:
+            self._reject(db, target, rejected)
+        return rejected
+
+    def _misfits(self, db: Connection, target: Target, rows: pa.Table, is_part: bool = False) -> Iterator[Rejection]:
+        """Write rows in their order. Halve them until each that does not fit is alone, and yield those."""
+        self.pause(0)
+        try:
+            if rows.num_rows:
+                with db.transaction():
+                    targets.write(db, target, rows)
+                    if is_part:
+                        targets.clear_stage(db, target)
+            return
+        except psycopg.Error as error:
+            if not (error.sqlstate or "").startswith(("22", "23")):
+                raise
+            why = reason(error)
+        if rows.num_rows > 1:
+            yield from self._misfits(db, target, rows[: rows.num_rows // 2], True)
+            yield from self._misfits(db, target, rows[rows.num_rows // 2 :], True)
+            return
+        for at, column in enumerate(target.written):
+            if column.is_array and (rows[f"c{at}"][0].as_py() or "").startswith("["):
+                why += f" (a JSON list does not fit an array: make column {column.name} jsonb)"
+        yield rows["partition"][0].as_py(), rows["offset"][0].as_py(), why
+
+    def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
+        table = quoted(target.schema, "strandline_rejected")
+        with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
+            for partition in sorted({it[0] for it in rejected}):
+                reasons = {offset: why.replace("\0", "\\u0000") for at, offset, why in rejected if at == partition}
+                scan = self._scan({partition: (min(reasons), max(reasons) + 1)}, columns=["offset", "value"])
+                values: dict[int, bytes | None] = {}
+                for batch in scan.to_batches():
+                    found = batch.filter(pc.is_in(batch["offset"], pa.array(reasons)))
+                    values.update(zip(*found.to_pydict().values(), strict=True))
+                for offset, why in sorted(reasons.items()):
+                    copy.write_row([self.name, self.spec.topic, partition, offset, why, values.get(offset)])
+        self.log_once("rejected", f"has put a record into {table}: {rejected[0][2]}")
+
+    def _show_offsets(self) -> None:
+        """Commit the offsets of the group, which only show the lag."""
+        offsets = {TopicPartition(self.spec.topic, partition): at for partition, at in self._offsets.items()}
+        try:
+            self.client.admin().alter_offsets(self.name, offsets)
+        except errors.ClosedError:
+            raise
+        except errors.KafkaError as error:
+            self.log_once("group", f"cannot show its lag in group {self.name}: {error}")
+
+    def reset(self) -> None:
+        """Delete the state, which stops the run that owns it."""
+        with self.explained(), self.connect() as db:
+            query = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass($1)"
+            given = [quoted(it) for it in self.spec.table.split(".", 1)[:-1]]
+            schema = one(db, query, table_name(self.spec.table))
+            state = ".".join([*([schema] if schema else given), "strandline_state"])
+            if one(db, "SELECT to_regclass($1) IS NOT NULL", state):
+                end_other_backends(db)
+                db.execute(f"DELETE FROM {state} WHERE name = $1", [self.name])

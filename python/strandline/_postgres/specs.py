@@ -1,0 +1,71 @@
+"""The descriptions of a sink and a capture."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Any
+
+_KEY_FORMATS = ("text", "binary", "schema", "int16", "int32", "int64", "float32", "float64")
+
+
+def _refuse(job: str, problems: list[tuple[bool, str]]) -> None:
+    for is_wrong, sentence in problems:
+        if is_wrong:
+            raise ValueError(f"{job}: {sentence}")
+
+
+@dataclass(frozen=True)
+class SinkSpec:
+    """The arguments of `Sink`."""
+
+    name: str
+    topic: str
+    url: str = field(repr=False)
+    table: str
+    key: list[str]
+    columns: dict[str, str] | None
+    key_format: str
+    value_format: str
+    errors: str
+    start: Any
+    batch_rows: int
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work together."""
+        problems = [
+            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
+            (
+                self.value_format not in ("json", "schema", "debezium"),
+                f'value_format is {self.value_format!r}: it must be "json", "schema" or "debezium"',
+            ),
+            (
+                self.key_format not in _KEY_FORMATS,
+                f"key_format is {self.key_format!r}: it must be one of {', '.join(_KEY_FORMATS)}",
+            ),
+            (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
+            (self.batch_rows < 1, "batch_rows must be at least 1"),
+            (self.columns == {}, "columns must name at least one column"),
+            (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must have each column of key"),
+        ]
+        _refuse(f"sink {self.name!r}", problems)
+
+
+@dataclass(frozen=True)
+class CaptureSpec:
+    """The arguments of `Capture`. `tables` has the chosen columns of each table, or `None` for all of them."""
+
+    name: str
+    url: str = field(repr=False)
+    tables: dict[str, list[str] | None]
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work together."""
+        problems = [
+            (
+                not re.fullmatch(r"[a-z0-9_]{1,63}", self.name),
+                "its name is that of a replication slot, so it must have 1 to 63 of the characters a-z, 0-9 and _",
+            ),
+            (not self.tables, "tables must name at least one table"),
+        ]
+        _refuse(f"capture {self.name!r}", problems)

@@ -1,0 +1,193 @@
+"""PostgreSQL into topics, and topics into PostgreSQL, exactly once: the results of `Client.capture` and `Client.sink`.
+
+>>> import strandline as sl
+>>> with sl.Cluster() as cluster:
+...     cluster.capture("shop", "postgresql://app@db.example/shop", tables=["orders"])
+...     cluster.sink("sums", "revenue", "postgresql://bi@dwh.example/bi", table="revenue")
+<Capture 'shop': orders>
+<Sink 'sums': revenue to table revenue>
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Literal
+
+from strandline._arguments import convert
+from strandline._optional import needs
+from strandline._pipelines.job import BaseJob
+from strandline._postgres.specs import CaptureSpec, SinkSpec
+
+if TYPE_CHECKING:
+    from strandline._postgres.capture import CaptureRunner
+    from strandline._postgres.sink import SinkRunner
+    from strandline._strandline import Client, Cluster
+    from strandline.typing import CapturedTables, Format, Position, TopicName
+
+__all__ = ["Capture", "Sink"]
+
+
+def _check_libraries(what: str) -> None:
+    try:
+        needs("psycopg", what)
+        needs("pyarrow", what)
+    except ImportError as error:
+        raise ImportError(f'{what} needs psycopg and pyarrow: pip install "strandline[postgres]"') from error
+
+
+def _listed(names: str | Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+class Capture(BaseJob):
+    """The rows and changes of PostgreSQL tables, written to topics exactly once as Debezium's events.
+
+    It is created by `Cluster.capture` and `Client.capture`, which take the arguments after `client`. Its slot keeps WAL
+    on the server's disk while it does not run, so retire it with `reset`.
+
+    Parameters
+    ----------
+    client : Cluster or Client
+    name : str
+        The name of its slot, its publication and its transactional id, of `a-z`, `0-9` and `_`. Its topics are
+        `NAME.SCHEMA.TABLE`, and its state is in the topic `NAME-state`.
+    url : str
+        The database, as libpq takes it. The role has REPLICATION, owns the tables, and may create in the database.
+    tables : list of str, or dict of str to list of str
+        Each is `table` or `schema.table`, with a primary key and `REPLICA IDENTITY FULL`. A dict chooses columns.
+    """
+
+    _kind = "capture"
+
+    def __init__(self, client: Cluster | Client, name: str, url: str, *, tables: CapturedTables) -> None:
+        """Check the arguments; sends no request."""
+        _check_libraries("a capture")
+        given = tables if isinstance(tables, Mapping) else dict.fromkeys(_listed(tables))
+        self._spec = CaptureSpec(name, url, {table: None if it is None else _listed(it) for table, it in given.items()})
+        self._given_client = client
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._spec.name
+
+    @property
+    def _client(self) -> Cluster | Client:
+        return self._given_client
+
+    def _new_runner(self, until: str | None) -> CaptureRunner:
+        from strandline._postgres.capture import CaptureRunner
+
+        return CaptureRunner(self._spec, self._client, until)
+
+    def _writes(self, topic: str) -> bool:
+        return topic.startswith(f"{self.name}.")
+
+    def reset(self) -> None:
+        """Stop it wherever it runs, drop its slot and its publication, and forget its state.
+
+        Its topics stay. The next run reads the tables again, and writes a tombstone for each key that is gone.
+        """
+        self._stop_earlier()
+        self._new_runner(None).reset()
+
+    def __repr__(self) -> str:
+        """Show the name and the tables."""
+        return f"<Capture {self.name!r}: {', '.join(self._spec.tables)}>"
+
+
+class Sink(BaseJob):
+    """The records of a topic, written to a PostgreSQL table exactly once.
+
+    It is created by `Cluster.sink` and `Client.sink`, which take the arguments after `client`. The table is the
+    schema: each column gets the text of the field with its name, and the server parses that text.
+
+    Parameters
+    ----------
+    client : Cluster or Client
+    name : str
+        Its row in the table `strandline_state`, and the group that shows its lag.
+    topic : str or Topic
+    url : str
+        The database, as libpq takes it.
+    table : str
+        `table` or `schema.table`. It must exist.
+    key : str or list of str, optional
+        The columns of a unique index. With them a record is an upsert, and a tombstone or Debezium's `d` is a delete.
+        Without them each record is a new row.
+    columns : list of str, or dict of str to str, optional
+        The columns to write, as in `Topic.scan`: ``{"user_id": "userId", "at": "timestamp"}``. Other fields are
+        ignored, and other columns get their defaults. By default a field without a column stops the sink.
+    key_format : str, default "text"
+        The format of the records' keys, as in `Topic.scan`.
+    value_format : {"json", "schema", "debezium"}, default "json"
+    errors : {"raise", "reject"}, default "raise"
+        Whether a record that does not fit stops the sink, or goes to the table `strandline_rejected`.
+    start : position, default "earliest"
+        Where a sink without a state begins, as in `Topic.scan`.
+    batch_rows : int, default 250000
+        The most offsets in one transaction.
+    """
+
+    _kind = "sink"
+
+    def __init__(
+        self,
+        client: Cluster | Client,
+        name: str,
+        topic: TopicName,
+        url: str,
+        *,
+        table: str,
+        key: str | Sequence[str] | None = None,
+        columns: Sequence[str] | Mapping[str, str] | None = None,
+        key_format: Format | Literal["schema"] = "text",
+        value_format: Literal["json", "schema", "debezium"] = "json",
+        errors: Literal["raise", "reject"] = "raise",
+        start: Position = "earliest",
+        batch_rows: int = 250_000,
+    ) -> None:
+        """Check the arguments; sends no request."""
+        _check_libraries("a sink")
+        if columns is not None and not isinstance(columns, Mapping):
+            columns = {column: column for column in _listed(columns)}
+        self._spec = SinkSpec(
+            name=name,
+            topic=convert.topic("topic", topic),
+            url=url,
+            table=table,
+            key=[] if key is None else _listed(key),
+            columns=None if columns is None else dict(columns),
+            key_format="text" if key_format == "utf8" else key_format,
+            value_format=value_format,
+            errors=errors,
+            start=start,
+            batch_rows=int(batch_rows),
+        )
+        self._given_client = client
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._spec.name
+
+    @property
+    def _client(self) -> Cluster | Client:
+        return self._given_client
+
+    def _new_runner(self, until: str | None) -> SinkRunner:
+        from strandline._postgres.sink import SinkRunner
+
+        return SinkRunner(self._spec, self._client, until)
+
+    def _reads(self) -> set[str]:
+        return {self._spec.topic}
+
+    def reset(self) -> None:
+        """Stop it wherever it runs, and delete its state. The rows stay, so without `key` the next run doubles them."""
+        self._stop_earlier()
+        self._new_runner(None).reset()
+
+    def __repr__(self) -> str:
+        """Show the name, the topic and the table."""
+        return f"<Sink {self.name!r}: {self._spec.topic} to table {self._spec.table}>"
