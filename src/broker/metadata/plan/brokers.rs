@@ -4,14 +4,15 @@
 //! it has caught up (`heartbeat`). Registration removes it from the ISR of its partitions, and moves their leadership
 //! to other brokers, because it may have lost the end of its logs. If it sends the epoch from before a clean shutdown,
 //! it has lost nothing and stays eligible. None of this is necessary for the only broker of a cluster, because no other
-//! broker can take over or could have been the leader in the meantime.
+//! broker can take over or could have been the leader in the meantime. After a crash it only begins a new leader epoch in
+//! each partition, by which consumers notice that the end of a log was lost (KIP-320).
 
 use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
 use super::{FEATURES, Plan, Refusal, failover, features};
-use crate::image::{EndpointImage, Image, ResourceType};
+use crate::image::{EndpointImage, Image, PartitionImage, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
@@ -74,7 +75,7 @@ impl Registration {
 /// Registers a broker. `is_alive` says whether the registered broker with the same id has a valid session.
 ///
 /// Returns no records if this start of the broker is already registered, and only the response was lost: it keeps its
-/// epoch. Also returns none if it is the only broker and its registration is unchanged, so a restart changes nothing.
+/// epoch. Also returns none if it is the only broker, was stopped cleanly, and its registration is unchanged.
 ///
 /// # Errors
 /// As in Kafka's controller: DUPLICATE_BROKER_REGISTRATION if another live broker has its id, or another broker has its
@@ -132,6 +133,10 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
             && known.rack.as_deref() == registration.rack.as_deref()
     });
     let mut records = features::finalize(image, registration);
+    if is_alone && known.is_some_and(|known| known.epoch != registration.previous_epoch || registration.has_lost_logs) {
+        let leads = |partition: &PartitionImage| partition.leader == id;
+        records.extend(failover::each(image, leads, |change, _| change.leader = id));
+    }
     if is_alone && same {
         records.extend(elect_leaders(image, id));
         return Ok(records);
