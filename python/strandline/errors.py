@@ -1,8 +1,8 @@
 """Kafka's errors, one exception each.
 
-`StrandlineError` is the base of this package's errors. Every other exception here is a `KafkaError`, which has the
-error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and whether it is ``retriable``: whether the same call
-may succeed later. The classes are created from the same table that the wire protocol uses:
+`StrandlineError` is the base of this package's errors. Besides `PipelineError` and `MirrorError`, every exception
+here is a `KafkaError`, which has the error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and whether it is
+``retriable``: whether the same call may succeed later. The classes are created from the table of the wire protocol:
 ``UNKNOWN_TOPIC_OR_PARTITION`` is `UnknownTopicOrPartitionError`, ``KAFKA_STORAGE_ERROR`` is `KafkaStorageError`.
 
 >>> import strandline as sl
@@ -91,6 +91,10 @@ class ClosedError(KafkaError):
 
 class ForkedError(KafkaError):
     """The object was created before `os.fork()`, and this is the child process: create a new one here."""
+
+
+class PipelineError(StrandlineError, RuntimeError):
+    """A pipeline, a sink or a capture cannot go on. Nothing of its current step was written."""
 
 
 __all__ = sorted(

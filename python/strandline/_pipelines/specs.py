@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from strandline._arguments import convert
 from strandline._pipelines.grid import DAY, Grid
 from strandline._pipelines.sql import Sql, parsed
-from strandline.errors import StrandlineError
+from strandline.errors import PipelineError as PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -20,12 +20,6 @@ if TYPE_CHECKING:
 _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
 # The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
 OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
-
-
-class PipelineError(StrandlineError, RuntimeError):
-    """A pipeline cannot go on, or its query is not fit for a stream. Nothing of the current step was written."""
-
-    __module__ = "strandline"
 
 
 class _Counts(NamedTuple):
