@@ -8,10 +8,10 @@ import logging
 import math
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING, Any
 
 from strandline._arguments import convert
+from strandline._clock import monotonic
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class LivePipeline:
         self._key = (runner.client.bootstrap_servers, runner.kind, runner.name)
         self._error: BaseException | None = None
         self._ended = threading.Event()
-        self._last = (time.monotonic(), 0, 0.0)
+        self._last = (monotonic(), 0, 0.0)
         _RUNNING[self._key] = self
         threading.Thread(target=self._run, name=f"strandline-{runner.kind}-{runner.name}", daemon=True).start()
         try:
@@ -86,8 +86,8 @@ class LivePipeline:
 
     def _halt(self, timeout: float | None = None) -> None:
         self._runner.stopping.set()
-        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-        while not self._ended.wait(min(PATIENCE, deadline - time.monotonic())) and time.monotonic() < deadline:
+        deadline = monotonic() + (math.inf if timeout is None else timeout)
+        while not self._ended.wait(min(PATIENCE, deadline - monotonic())) and monotonic() < deadline:
             self._runner.interrupt()
 
     @property
@@ -121,7 +121,7 @@ class LivePipeline:
 
     def __repr__(self) -> str:
         """Show the state and the counts."""
-        status, now = self._runner.status, time.monotonic()
+        status, now = self._runner.status, monotonic()
         if now - self._last[0] >= REFRESH / 2:
             self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
         state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"

@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines.job import RETRY, BaseRunner
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import latest
@@ -28,7 +29,7 @@ class Runner(BaseRunner):
     kind = "pipeline"
 
     def __init__(
-        self, spec: Spec, query: Query, client: Any, until: str | None = None, now: Callable[[], float] = time.monotonic
+        self, spec: Spec, query: Query, client: Any, until: str | None = None, now: Callable[[], float] = monotonic
     ) -> None:
         """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
         if spec.output is None and spec.sql is not None:

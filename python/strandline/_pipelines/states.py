@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import math
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines.specs import PipelineError
 
 if TYPE_CHECKING:
@@ -40,8 +40,8 @@ def last(topic: Topic) -> dict[str, Any] | None:
 
 def once_known(ask: Callable[[], _T], pause: Callable[[float], object]) -> _T:
     """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
-    deadline = time.monotonic() + SPREADING
-    while time.monotonic() < deadline:
+    deadline = monotonic() + SPREADING
+    while monotonic() < deadline:
         with suppress(errors.UnknownTopicOrPartitionError):
             return ask()
         pause(0.05)
@@ -68,7 +68,7 @@ def await_markers(
 ) -> None:
     """Wait until no transaction is open before these offsets. A commit returns before its markers are written."""
     seconds = MARKERS
-    while time.monotonic() < deadline:
+    while monotonic() < deadline:
         found = topic.scan(columns=["offset"]).ranges
         if all(found[partition][1] >= end for partition, end in written.items()):
             return

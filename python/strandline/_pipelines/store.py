@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pyarrow as pa
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.job import OF_PRODUCER
@@ -106,7 +107,7 @@ class Store:
         self._written: dict[str, dict[int, int]] = {}
         # The offsets of the last transaction, and its time.
         self._offsets: dict[TopicPartition, int] = {}
-        self._committed_at = time.monotonic()
+        self._committed_at = monotonic()
         self.create(spec.state_topic, partitions=1, config=states.STATE_CONFIGS)
         self._check_state_topic()
         self._producer = client.producer(transactional_id=spec.name, linger_ms=0)
@@ -166,7 +167,7 @@ class Store:
 
     def settle_all(self) -> None:
         """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""
-        deadline = time.monotonic() + SETTLING
+        deadline = monotonic() + SETTLING
         for topic in list(self._written):
             self.settled(topic, deadline)
 
@@ -220,15 +221,15 @@ class Store:
             if offsets:
                 self._offsets = {TopicPartition(*key): at for key, at in offsets.items()}
                 transaction.send_offsets(self._group, self._offsets)
-        self._retired, self._committed_at = [], time.monotonic()
+        self._retired, self._committed_at = [], monotonic()
         self._written |= {topic: {0: delivery.result().offset + 1} for topic, delivery in published.items()}
 
     def heartbeat(self) -> None:
         """Commit the group's offsets again if there has been no step for a while. This writes no record."""
-        if self._offsets and time.monotonic() >= self._committed_at + HEARTBEAT:
+        if self._offsets and monotonic() >= self._committed_at + HEARTBEAT:
             with self._producer.transaction() as transaction:
                 transaction.send_offsets(self._group, self._offsets)
-            self._committed_at = time.monotonic()
+            self._committed_at = monotonic()
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)

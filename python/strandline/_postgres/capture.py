@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.store import SETTLING
 from strandline._pipelines.topics import exists
@@ -181,7 +182,7 @@ class Session:
                 self._follow(runner.goal, ends_if_stale=True)
             else:
                 break
-        deadline = time.monotonic() + SETTLING
+        deadline = monotonic() + SETTLING
         for table in self.tables:
             self.journal.settle(table.topic, deadline)
         runner.measure(self.db)
@@ -280,12 +281,12 @@ class Session:
         with self.runner.connect(replication="database") as db:
             stream = replication.Stream(db, self.name, self.lsn)
             decoder = Decoder(self, stream, end)
-            saved_at = compared_at = measured_at = time.monotonic()
+            saved_at = compared_at = measured_at = monotonic()
             while True:
                 self.runner.pause(0)
-                is_due = time.monotonic() >= saved_at + STEP
+                is_due = monotonic() >= saved_at + STEP
                 decoder.read(STEP / 2, stops_at_commit=is_due)
-                now = time.monotonic()
+                now = monotonic()
                 if now >= measured_at + MEASURE:
                     measured_at, _ = now, self.runner.measure(self.db)
                 if decoder.origin is not None:
@@ -298,7 +299,7 @@ class Session:
                     decoder.flush()
                     self.lsn = decoder.position
                     self.save()
-                    stream.confirmed, decoder.is_urgent, saved_at = self.lsn, False, time.monotonic()
+                    stream.confirmed, decoder.is_urgent, saved_at = self.lsn, False, monotonic()
                     stream.reply()
                 if has_ended:
                     return

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import psycopg
 from psycopg.pq import ExecStatus
 
+from strandline._clock import monotonic
 from strandline._postgres.database import quoted
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ class Stream:
 
     def messages(self, wait: float) -> Iterator[bytes]:
         """Wait at most so many seconds for data, and yield the messages that one read of the socket completes."""
-        if time.monotonic() > self._replied_at + REPLY:
+        if monotonic() > self._replied_at + REPLY:
             self.reply()
         read = self._connection.get_copy_data
         length, message = read(1)
@@ -103,7 +104,7 @@ class Stream:
         now = int(time.time() * 1000 - _EPOCH) * 1000
         self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, True))
         self._connection.flush()
-        self._replied_at = time.monotonic()
+        self._replied_at = monotonic()
 
 
 def keepalive(message: bytes) -> tuple[int, bool]:

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.job import RETRY
@@ -167,7 +168,7 @@ class SinkRunner(DatabaseRunner):
             self._show_offsets()
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
             milestone: tuple[float, dict[int, int]] | None = None
-            checked_at = time.monotonic()
+            checked_at = monotonic()
             while True:
                 now, ends = time.time(), self._ends()
                 milestone = milestone or (now, ends)
@@ -182,14 +183,14 @@ class SinkRunner(DatabaseRunner):
                         target = self._same_table(target, found)
                         targets.create_stage(db, target)
                     self._step(db, target, unread, milestone)
-                    checked_at = time.monotonic()
+                    checked_at = monotonic()
                 elif self.until is not None:
                     return
-                elif time.monotonic() > checked_at + CHORES:
+                elif monotonic() > checked_at + CHORES:
                     state = quoted(target.schema, "strandline_state")
                     if one(db, f"SELECT run FROM {state} WHERE name = $1", self.name) != self.id:
                         raise self.replaced()
-                    checked_at = time.monotonic()
+                    checked_at = monotonic()
                 has_caught_up = all(self._offsets.get(partition, 0) >= end for partition, end in ends.items())
                 self.pause(POLL if has_caught_up and self.until is None else 0)
 
