@@ -8,7 +8,7 @@
 //!   all topics     version 0: an empty list; from 1: null. An empty list then returns the brokers only.
 //!   unknown topic  created, if both the client and `auto.create.topics.enable` allow it. The response contains the new
 //!                  topic, or LEADER_NOT_AVAILABLE if its creation is not finished. With `auto.create.topics.wait=false`
-//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka
+//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka, and so have such requests for [`HIDDEN`]
 //!   internal topic created with its own settings; LEADER_NOT_AVAILABLE while there are too few brokers for it
 //!   unknown id     UNKNOWN_TOPIC_ID
 //!   permissions    Describe on each topic, and Create to create it: TOPIC_AUTHORIZATION_FAILED, the same whether the
@@ -60,6 +60,9 @@ const HOLD: Duration = Duration::from_millis(10);
 const LONG: Duration = Duration::from_secs(1);
 /// How long to wait for the controller, which may have to be elected first.
 const VERDICT: Duration = Duration::from_millis(600);
+
+/// About as long as Apache Kafka needs to create a topic. librdkafka sends two requests for one question.
+const HIDDEN: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
     to_controller: &ToController,
@@ -179,6 +182,10 @@ async fn one(
     if !context.authorize(Operation::Describe, Resource::topic(&name)) {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
+    let now = || to_controller.node.socket_clock.monotonic();
+    if may_create && to_controller.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
+        return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    }
     if let Some(found) = find(metadata, &name, context) {
         return found;
     }
@@ -206,6 +213,9 @@ async fn one(
         Err(refusal) => return refuse(requested, refusal.code),
     }
     if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
+        let (mut hidden, now) = (to_controller.hidden_topics.lock(), now());
+        hidden.retain(|_, until| now < *until);
+        hidden.insert(name, now + HIDDEN);
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let made = find(metadata, &name, context);

@@ -6,6 +6,7 @@
 //! controller fails while a request is in flight, it may already have carried it out. Requests that are sent this way
 //! may therefore arrive twice.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -41,6 +42,8 @@ pub(crate) struct ToController {
     /// Answers the requests if this node is the active controller.
     local: Box<dyn LocalController>,
     connection: ControllerConnection,
+    /// The topics that a Metadata request has just created, each with the time until which such requests do not show it.
+    pub(crate) hidden_topics: Mutex<HashMap<Str, Duration>>,
 }
 
 /// The connection to the active controller.
@@ -114,7 +117,7 @@ impl ToController {
         metadata: Arc<ClusterMetadata>,
         connection: ControllerConnection,
     ) -> ToController {
-        ToController { node, metadata, local: Box::new(local), connection }
+        ToController { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
     }
 
     /// Sends a request to the current active controller, once.
