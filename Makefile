@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-python test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-python test-oldest test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -25,6 +25,7 @@ BUILDER := $(VENV)/.build
 TOOLS := $(VENV)/.dev
 INSTALLED := $(VENV)/.installed
 DUCKDB := $(VENV)/.duckdb/.complete
+OLD_PYTEST := $(VENV)/.oldest-pytest/.complete
 # All crates, with the features that let the tests and their wheel share what is compiled.
 ALL := --workspace --features test-util
 SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src python -type f -not -name '*.pyc')
@@ -53,7 +54,7 @@ demo: $(INSTALLED) ## send a year of flights through three brokers, of which one
 	$(BIN)/strandline demo --brokers 3
 
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
-test: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests that need only Rust and Python
+test: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests that need only Rust and Python
 	cargo test $(LOCKED) $(ALL) --no-run
 	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	status=0; $(MAKE) --no-print-directory test-python || status=1; \
@@ -69,8 +70,11 @@ test-rust: ## run the tests of the Rust code
 	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
 	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
 
-test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
+test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long)
+
+test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the examples of the manual with the oldest supported pyarrow, pandas, polars and DuckDB
+	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send'
 
 test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
@@ -124,7 +128,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 bench: peers ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q .
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,for name in costs frames forks tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
+	$(if $(BENCH),,for name in costs frames forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)
@@ -157,6 +161,10 @@ $(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BU
 
 $(DUCKDB): $(BUILDER)
 	$(BIN)/python -m pip install -q --upgrade --target $(@D) --group duckdb-iceberg && touch $@
+
+# These groups have other versions of packages in the virtual environment, so each has a folder of its own.
+$(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
+	$(BIN)/python -m pip install -q --upgrade --no-compile --target $(@D) --group $* && touch $@
 
 # This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
 # tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.

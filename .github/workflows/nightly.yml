@@ -24,6 +24,8 @@ jobs:
             command: make fuzz FUZZ_SECONDS=300
           - name: optimized wheel
             command: make test-python WHEEL=pip && .venv/bin/python tests/bench/instructions.py
+          - name: oldest libraries
+            command: make test-oldest
           - name: newest Python
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&

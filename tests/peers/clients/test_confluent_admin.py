@@ -40,6 +40,30 @@ def outcome(call: Callable[[], dict[Any, Any]]) -> object:
 
 
 @side_by_side
+def test_common_mistakes_have_the_words_that_programs_match(bootstrap: str) -> Transcript:
+    admin = AdminClient(at(bootstrap))
+    admin.create_topics([NewTopic("ca.words", 2, 1)])["ca.words"].result(60)
+    unknown = ConfigEntry("keep.forever", "1", incremental_operation=AlterConfigOpType.SET)
+    mistakes = {
+        "Unknown topic config name": admin.create_topics([NewTopic("ca-w1", config={"keep.forever": "1"})]),
+        "Unknown topic config name: keep.forever": admin.incremental_alter_configs(
+            [ConfigResource("topic", "ca.words", incremental_configs=[unknown])]
+        ),
+        "Invalid value soon for configuration retention.ms": admin.create_topics(
+            [NewTopic("ca-w2", config={"retention.ms": "soon"})]
+        ),
+        "Topic 'ca.words' already exists": admin.create_topics([NewTopic("ca.words")]),
+        "collides with existing topic": admin.create_topics([NewTopic("ca_words")]),
+        "Topic name is invalid": admin.create_topics([NewTopic("ca words")]),
+        "The target replication factor of 3 cannot be reached": admin.create_topics([NewTopic("ca-w3", 1, 3)]),
+        "Topic already has 2 partition": admin.create_partitions([NewPartitions("ca.words", 2)]),
+        "would not be an increase": admin.create_partitions([NewPartitions("ca.words", 1)]),
+    }
+    errors = {words: str(futures.popitem()[1].exception(60)) for words, futures in mistakes.items()}
+    return {words: words in error or error for words, error in errors.items()}
+
+
+@side_by_side
 def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
 

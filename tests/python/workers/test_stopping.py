@@ -102,6 +102,22 @@ def test_sigterm_commits_what_is_done(cluster: sl.Cluster, topic: sl.Topic, kind
     assert cluster.group(topic.name).lag()[sl.TopicPartition(topic.name, 0)].committed == 1 + len(rest.split())
 
 
+@pytest.mark.parametrize("kind", ["process", "async process", "async run"])
+def test_sigterm_ends_the_process_at_its_deadline_while_the_broker_answers_nothing(kind: str) -> None:
+    shortened = "from strandline._workers import control; control.DEADLINE, control.GRACE = 0.4, 0.2"
+    with sl.Cluster() as cluster:
+        fill(cluster, cluster.create_topic("jobs"), 3)
+        command = [sys.executable, "-c", shortened + SIGNALLED, cluster.bootstrap_servers, "jobs", kind]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            assert process.stdout is not None
+            assert process.stdout.readline() == "0\n"
+            cluster.brokers[0].pause()
+            process.send_signal(signal.SIGTERM)
+            # Without the deadline, the last commit takes a minute or more.
+            process.communicate("", timeout=25)
+        assert process.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
+
+
 @pytest.mark.parametrize("method", ["run", "process"])
 def test_closing_the_client_lets_the_handlers_end(cluster: sl.Cluster, topic: sl.Topic, method: str) -> None:
     fill(cluster, topic, 3)
