@@ -17,6 +17,10 @@ class Reference(griffe.Extension):
                     member.docstring = griffe.Docstring(
                         shared.value, lineno=shared.lineno, parent=member, parser=shared.parser
                     )
+        for name, member in [*cls.members.items()]:
+            # Such a member exists only to tell the users of other clients what to call instead.
+            if not member.is_alias and member.docstring and member.docstring.value.startswith("Not available"):
+                cls.del_member(name)
         new = cls.members.get("__new__")
         if isinstance(new, griffe.Function) and "__init__" not in cls.members:
             cls.set_member("__init__", griffe.Function("__init__", parameters=new.parameters))

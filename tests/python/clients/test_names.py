@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
@@ -134,6 +135,34 @@ def test_the_preferred_names_do_the_work(tmp_path: Path) -> None:
         assert admin.list_offsets(group="g") == admin.committed_offsets("g")
         queue = cluster.queue("t", group_id="q", start="earliest")
         assert queue.process(lambda _: queue.stop()) == sl.Worked(done=1, failed=0)
+
+
+def test_the_other_names_do_the_same(tmp_path: Path) -> None:
+    """Other tests use only the preferred names."""
+    formats: dict[str, Any] = {"key": "utf8", "value": "json", "isolation": "read_uncommitted", "columns": ["key", "n"]}
+    first, rows = sl.TopicPartition("t", 0), [{"key": "k", "n": 1}]
+    with sl.Cluster(tmp_path) as cluster, cluster.producer(transactional_id="x") as producer:
+        admin, topic = cluster.admin(), cluster.create_topic("t", partitions=2)
+        admin.create_partitions("t", total=3)
+        assert (topic.partitions, cluster.broker(id=1).id) == (3, 1)
+        with producer.transaction() as transaction:
+            producer.send("t", {"n": 1}, key="k", partition=0).result()
+            transaction.abort()
+        assert topic.scan(**formats).to_pyarrow().to_pylist() == rows
+        with topic.stream(start="earliest", **formats) as stream:
+            assert pa.table(next(iter(stream))).to_pylist() == rows
+        admin.alter_configs(group="g", set={"share.delivery.count.limit": 3})
+        admin.alter_configs(group="g", set={"share.delivery.count.limit": 4}, validate_only=True)
+        assert admin.describe_configs(group="g")["share.delivery.count.limit"].value == "3"
+        admin.alter_offsets(group="g", offsets={first: 1})
+        with cluster.consumer(group_id="g", auto_offset_reset="earliest") as consumer:
+            assert consumer.committed(first) == admin.list_offsets("g") != {}
+            assert consumer.beginning_offsets(first) == {first: 0}
+            assert consumer.end_offsets(first) == consumer.latest_offsets(first)
+        admin.delete_offsets(group="g", partitions=[first])
+        assert admin.committed_offsets("g") == {}
+    assert sl.open_log(tmp_path).topic("t").scan(**formats).to_pyarrow().to_pylist() == rows
+    assert sl.Queue.run is sl.Queue.process
 
 
 def test_a_pipeline_has_the_preferred_names(cluster: sl.Cluster, topic: sl.Topic) -> None:
