@@ -204,7 +204,8 @@ const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 
 fn produce(acks: i16) -> ProduceRequest {
-    let partition_data = vec![PartitionProduceData { index: 0, records: Some(Records(batch(&["1"]))) }];
+    let partition_data =
+        vec![PartitionProduceData { index: 0, records: Some(Records(batch(&["1"]))), ..Default::default() }];
     let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     ProduceRequest { acks, timeout_ms: 1000, topic_data, ..Default::default() }
 }

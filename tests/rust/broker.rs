@@ -70,7 +70,7 @@ fn produce(topic: &str, values: &[&str]) -> ProduceRequest {
         timeout_ms: 1_000,
         topic_data: vec![TopicProduceData {
             name: Str::from(topic),
-            partition_data: vec![PartitionProduceData { index: 0, records }],
+            partition_data: vec![PartitionProduceData { index: 0, records, ..Default::default() }],
             ..Default::default()
         }],
         ..Default::default()

@@ -36,7 +36,7 @@ fn a_producer_over_its_quota_is_answered_and_then_muted() {
         assert_eq!(alter(wire, "producer_byte_rate", 50_000.0), ErrorCode::NONE);
         let records: Vec<u8> = "x".repeat(512_000).into_bytes();
         let records = Records(batch(&[std::str::from_utf8(&records).unwrap()]));
-        let partition_data = vec![PartitionProduceData { index: 0, records: Some(records) }];
+        let partition_data = vec![PartitionProduceData { index: 0, records: Some(records), ..Default::default() }];
         let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
         let request = ProduceRequest { acks: 1, timeout_ms: 1000, topic_data, ..Default::default() };
         let response = wire.call(&request, 9).unwrap();

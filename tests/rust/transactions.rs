@@ -77,7 +77,8 @@ impl ByHand<'_> {
         let mut builder = BatchBuilder::new(options);
         // The markers have the current time too, so that all batches are in one segment.
         builder.append(SystemClock::shared().now(), None, Some(value.as_bytes()), std::iter::empty());
-        let data = PartitionProduceData { index: 0, records: Some(Records(builder.build().unwrap())) };
+        let data =
+            PartitionProduceData { index: 0, records: Some(Records(builder.build().unwrap())), ..Default::default() };
         let request = ProduceRequest {
             transactional_id: Some(ID.into()),
             acks: -1,

@@ -68,7 +68,8 @@ impl Wire {
 
     /// Produces to partition 0 of a topic with acks=all.
     pub(crate) fn produce(&mut self, topic: &str, records: Bytes) -> PartitionProduceResponse {
-        let partition_data = vec![PartitionProduceData { index: 0, records: Some(Records(records)) }];
+        let partition_data =
+            vec![PartitionProduceData { index: 0, records: Some(Records(records)), ..Default::default() }];
         let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..TopicProduceData::default() }];
         let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() };
         self.call(&request, 9).unwrap().responses.remove(0).partition_responses.remove(0)

@@ -192,6 +192,47 @@ impl Log {
         Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, duplicate: false, size })
     }
 
+    /// Appends the batches of a mirror. They keep their offsets, which may skip ahead, and get `leader_epoch`. They have no
+    /// producer, and no limit of size or time applies to them. Returns the number of records.
+    ///
+    /// # Errors
+    /// If a batch is refused, nothing was appended. If the disk fails, some may have been.
+    pub fn append_mirrored(
+        &mut self,
+        batches: &Bytes,
+        leader_epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<u64, AppendError> {
+        self.mend()?;
+        let (mut pieces, mut size): (Vec<Vec<Planned>>, u64) = (Vec::new(), 0);
+        let (mut next, mut records, mut scratch) = (self.log_end, 0, Vec::new());
+        for frame in frames(batches) {
+            let frame = frame?;
+            let batch = parse(&frame)?;
+            check_mirrored(&batch, next, &mut scratch)?;
+            let (base_offset, last_offset) = (batch.base_offset(), batch.last_offset());
+            (next, records) = (last_offset + 1, records + u64::from(batch.record_count().unsigned_abs()));
+            size += frame.len() as u64;
+            let (prefix, max_timestamp) = (batch.stamped_prefix(base_offset, leader_epoch), batch.max_timestamp());
+            // One write goes to one segment, whose size and range of offsets are limited.
+            let fits = |piece: &&mut Vec<Planned>| {
+                size <= self.config.segment_bytes && last_offset - piece[0].base_offset <= i64::from(i32::MAX)
+            };
+            let (producer, marker, length) = (None, None, frame.len() as u64);
+            let planned =
+                Planned { prefix, frame, base_offset, last_offset, leader_epoch, max_timestamp, producer, marker };
+            match pieces.last_mut().filter(fits) {
+                Some(piece) => piece.push(planned),
+                None => {
+                    size = length;
+                    pieces.push(vec![planned]);
+                }
+            }
+        }
+        pieces.into_iter().try_for_each(|piece| self.write(piece, now).map(drop))?;
+        Ok(records)
+    }
+
     /// Notes the first batch of a transaction before its coordinator is asked. Returns the guard to append it with.
     ///
     /// # Errors
@@ -458,6 +499,33 @@ fn check_client(batch: &Batch<'_>) -> Result<(), AppendError> {
         return Ok(());
     };
     Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
+}
+
+/// Checks a batch of a mirror for a log that ends at `end`. Compaction may have removed any of its records.
+fn check_mirrored(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Result<(), AppendError> {
+    let invalid = |message: &str| {
+        let message = format!("the batch of a mirror at offset {} {message}", batch.base_offset());
+        Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
+    };
+    batch.verify_crc().map_err(corrupt)?;
+    if batch.has_producer_id() || batch.is_transactional() || batch.is_control() {
+        return invalid("must have no producer id, and belong to no transaction");
+    }
+    if batch.base_offset() < end || batch.last_offset_delta() < 0 || batch.last_offset() >= Offset::MAX / 2 {
+        return invalid(&format!("must have ascending offsets from {end} on"));
+    }
+    if i64::from(batch.record_count()) == i64::from(batch.last_offset_delta()) + 1 {
+        return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(refused);
+    }
+    let (mut next, mut count) = (batch.base_offset(), 0);
+    for record in batch.body(DECOMPRESSED_LIMIT).map_err(refused)?.iter() {
+        let offset = record.map_err(refused)?.offset;
+        if !(next..=batch.last_offset()).contains(&offset) {
+            return invalid("must have records with ascending offsets within its own");
+        }
+        (next, count) = (offset + 1, count + 1);
+    }
+    if count == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
 }
 
 /// Returns the producer's fields of a batch that is stored at `base_offset`.

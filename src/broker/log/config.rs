@@ -54,6 +54,8 @@ pub struct LogConfig {
     pub file_delete_delay_ms: i64,
     /// `remote.storage.enable`: closed segments are copied to the object store. `None`: they are not.
     pub tiered: Option<Tiering>,
+    /// The cluster id in `mirror.source`, while `mirror.state` is `mirroring`: only a mirror may append.
+    pub mirror_of: Option<String>,
     /// `producer.id.expiration.ms` (a broker key): how long the state of an inactive producer is kept.
     pub producer_id_expiration_ms: i64,
 }
@@ -103,6 +105,7 @@ impl Default for LogConfig {
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,
             tiered: None,
+            mirror_of: None,
             producer_id_expiration_ms: DAY_MS,
         }
     }

@@ -27,6 +27,17 @@ pub enum WriteError {
         /// The required number.
         needed: usize,
     },
+    /// The topic is a read-only mirror, or a mirror appends to a topic that is not.
+    #[error("{0}")]
+    Mirror(String),
+    /// A mirror has expected another end of the log.
+    #[error("the log ends at offset {end}")]
+    OtherEnd {
+        /// The end of the log.
+        end: Offset,
+        /// The source's leader epoch of the last batch; -1 if it is not known.
+        source_epoch: LeaderEpoch,
+    },
     /// The log rejected the batch.
     #[error(transparent)]
     Log(#[from] AppendError),
@@ -38,6 +49,8 @@ impl WriteError {
         let error = match self {
             WriteError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
             WriteError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
+            WriteError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
+            WriteError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
             WriteError::Log(error) => error,
         };
         match error {

@@ -25,6 +25,7 @@ mod link;
 mod log_ends;
 mod lost;
 mod manager;
+mod mirroring;
 mod opening;
 mod partition;
 mod pauses;

@@ -51,9 +51,9 @@ pub(super) enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replication {
     /// The high watermark at which all in-sync replicas have the append.
-    offset: Offset,
+    pub(super) offset: Offset,
     /// The period in which this broker was the leader. Between two periods, the log may have been truncated.
-    led: u32,
+    pub(super) led: u32,
 }
 
 /// The log, and the state that decides who may write it.
@@ -61,7 +61,7 @@ pub struct Replication {
 pub(super) struct Inner {
     pub(super) log: Log,
     pub(super) role: Role,
-    led: u32,
+    pub(super) led: u32,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
@@ -227,7 +227,7 @@ impl Partition {
     }
 
     /// Wakes the followers' requests.
-    fn wake_followers(&self) {
+    pub(super) fn wake_followers(&self) {
         self.growth.wake_all();
         self.watches.mark();
     }
@@ -386,6 +386,9 @@ impl Partition {
         let Role::Leading(leadership) = &mut inner.role else {
             return Err(WriteError::NotLeader(self.leader_hint()));
         };
+        if inner.log.config().mirror_of.is_some() {
+            return self.refuse_as_mirror(&inner.log, admission).map(|skipped| (skipped, None));
+        }
         if all && leadership.in_sync() < leadership.needed() {
             let (in_sync, needed) = (leadership.in_sync(), leadership.needed());
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });

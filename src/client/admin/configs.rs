@@ -2,6 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::NodeId;
+use strandline_config::{mirror, topic};
 use strandline_connection::Result;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -90,6 +91,13 @@ impl ConfigEntry {
     pub fn is_default(&self) -> bool {
         self.source == 5
     }
+}
+
+/// Returns the cluster id of a topic's source and its state, if the topic with these configs is a mirror topic.
+pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    let (source, state) = (value(topic::MIRROR_SOURCE.name())?, value(topic::MIRROR_STATE.name())?);
+    Some((mirror::cluster_of(source).to_owned(), state.to_owned()))
 }
 
 /// A change of one config.

@@ -30,6 +30,13 @@ pub struct GroupListing {
     pub group_type: String,
 }
 
+impl GroupListing {
+    /// Returns whether the group has start offsets, and no committed ones.
+    pub fn is_share_group(&self) -> bool {
+        self.group_type.eq_ignore_ascii_case("share") || self.protocol_type == super::share_groups::SHARE
+    }
+}
+
 /// A group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {

@@ -159,7 +159,10 @@ impl Admin {
     }
 
     /// Sets the offsets at which a share group without members continues.
-    pub(super) async fn alter_share_group_offsets(
+    ///
+    /// # Errors
+    /// The error of the group, or of any partition.
+    pub async fn alter_share_group_offsets(
         &self,
         id: &str,
         starts: &HashMap<TopicPartition, CommittedOffset>,

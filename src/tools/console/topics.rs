@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
+use strandline_admin::configs::{Resource, mirror_state};
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::TopicView;
@@ -52,6 +53,9 @@ pub(super) struct TopicRow {
     /// Its Iceberg table.
     #[serde(skip_serializing_if = "Option::is_none")]
     table: Option<TableRow>,
+    /// The cluster id of its source and its state, if it is a mirror topic. A list of topics lacks it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<(String, String)>,
 }
 
 #[derive(Debug, Serialize)]
@@ -89,7 +93,11 @@ pub(super) async fn get(
     let topic = find(&console, &name).await?;
     let sizes = Sizes::of(&console).await;
     let row = rows(&console, &[topic], &sizes).await.pop();
-    row.map(Json).ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))
+    let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
+    // The user may lack the permission to read configs.
+    let configs = console.ask(console.admin().describe_configs(&[Resource::Topic(name)], false)).await;
+    let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
+    Ok(Json(TopicRow { mirror, ..row }))
 }
 
 /// Returns the metadata of a topic.
@@ -141,6 +149,7 @@ async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Ve
             size: sizes.get(&*topic.name).copied(),
             remote_size: remote.get(&*topic.name).copied().filter(|size| *size > 0),
             table: lags.get(&*topic.name).map(|lag| TableRow { name: format!("topics.{}", topic.name), lag_ms: *lag }),
+            mirror: None,
         }
     };
     topics.iter().map(row).collect()

@@ -10,6 +10,7 @@
 //! | `here`, `there` | text | the value in each cluster, or the first of these parts; null if it has none |
 //!
 //! Records are compared by offset, timestamp, key, value and headers, without markers of transactions and aborted records.
+//! Of a mirror topic, only the effective values of the configs that follow its source count.
 
 mod record;
 mod records;
@@ -25,11 +26,9 @@ use strandline_admin::Admin;
 use strandline_admin::configs::Resource;
 use strandline_client::ClientError;
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
-use strandline_config::topic as key;
+use strandline_config::{mirror, topic as key};
 use strandline_protocol::ErrorCode;
 use strandline_scan::ScanError;
-
-use super::groups::is_share_group;
 
 /// Kafka's number for a config of the topic itself.
 const OF_TOPIC: i8 = 1;
@@ -95,7 +94,10 @@ struct Contents {
 struct Topic {
     /// The leader of each partition.
     leaders: Vec<Option<NodeId>>,
+    /// Its own configs.
     configs: BTreeMap<String, String>,
+    /// The effective values of the configs that a mirror topic takes from its source.
+    followed: BTreeMap<String, String>,
 }
 
 /// Returns the first differences between two clusters. Blocks on requests, so call it on a thread that
@@ -164,7 +166,9 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
         let [here, there] = counts.map(|count| Some(count.to_string()));
         found.push(Difference { what: "partitions", here, there, ..Difference::default() });
     }
-    let configs = pairs(&ours.configs, &theirs.configs).filter(|(_, (our, their))| our != their);
+    let is_mirror = [ours, theirs].iter().any(|topic| topic.configs.keys().any(|name| mirror::is_own_key(name)));
+    let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.followed } else { &topic.configs });
+    let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
     found.extend(configs.map(|(name, (our, their))| Difference {
         what: "config",
         name: Some(name.clone()),
@@ -193,16 +197,19 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffEr
         let configs = admin.describe_configs(&resources, false).await?;
         let mut topics = BTreeMap::new();
         for (topic, (_, configs)) in found.iter().zip(configs) {
-            let own = configs?.into_iter().filter(|config| config.source == OF_TOPIC);
+            let configs = configs?;
+            let followed = configs.iter().filter(|config| mirror::FOLLOWED.contains(&config.name.as_str()));
+            let followed = followed.map(|it| (it.name.clone(), it.value.clone().unwrap_or_default())).collect();
+            let own = configs.into_iter().filter(|config| config.source == OF_TOPIC);
             // Each fork has another origin.
             let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
             let configs = own.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
-            topics.insert(topic.name.to_string(), Topic { leaders, configs });
+            topics.insert(topic.name.to_string(), Topic { leaders, configs, followed });
         }
         let mut offsets = BTreeMap::new();
         for group in admin.list_groups().await? {
-            let positions = match is_share_group(&group) {
+            let positions = match group.is_share_group() {
                 true => admin.share_start_offsets(&group.id).await,
                 false => admin
                     .group_offsets(&group.id, None)

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use strandline_admin::Admin;
 use strandline_admin::configs::Resource;
-use strandline_admin::groups::GroupListing;
 use strandline_broker::GroupPositions;
 use strandline_client::ClientError;
 use strandline_common::ids::TopicPartition;
@@ -18,11 +17,6 @@ use strandline_protocol::messages::list_config_resources::ListConfigResourcesReq
 
 /// Kafka's number for a config of the group itself.
 const OF_GROUP: i8 = 8;
-
-/// Returns whether a group has start offsets, and no committed ones.
-pub(super) fn is_share_group(group: &GroupListing) -> bool {
-    group.group_type.eq_ignore_ascii_case("share") || group.protocol_type == "share"
-}
 
 /// The groups of a cluster.
 #[derive(Debug, Default)]
@@ -48,7 +42,7 @@ impl Groups {
         let mut groups = Groups::default();
         let mut configured = if is_whole { groups.configured(admin).await } else { BTreeSet::new() };
         for group in admin.list_groups().await? {
-            match groups.add_positions(admin, &group.id, is_share_group(&group), &is_copied).await {
+            match groups.add_positions(admin, &group.id, group.is_share_group(), &is_copied).await {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => {}
                 Err(error)
                     if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)

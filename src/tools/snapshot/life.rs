@@ -5,6 +5,7 @@
 //! | it owns nothing of its origin | a cluster id of its own, and so folders of its own for remote segments and tables |
 //! | it records its origin | `remote.log.restore.from` of each tiered topic and table: the origin's folder and the offsets |
 //! | it records what it has undone | in the same config, because the origin's table may have those records |
+//! | it mirrors nothing | a mirror topic becomes an ordinary one |
 //! | counters never go back | leader epochs and producer ids are above those in the logs |
 //! | no transaction stays open | each one gets its markers |
 //! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
@@ -130,6 +131,13 @@ impl Assembled {
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
         self.image.set_next_producer_id(settled.next_producer_id)?;
+        let mirrors =
+            self.image.topics().filter(|it| self.image.topic_config(&it.name, key::MIRROR_SOURCE.name()).is_some());
+        for topic in mirrors.map(|topic| topic.name.clone()).collect::<Vec<_>>() {
+            for name in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS].map(|key| key.name()) {
+                self.image.set_config((ResourceType::Topic, &topic), name, None)?;
+            }
+        }
         self.record_origins(fs.as_ref(), lineage, &continued, &settled.aborted)?;
         Ok(Uuid::random().to_string())
     }

@@ -38,9 +38,10 @@ pub const PARTS: &[&str] = &[
 ];
 
 /// The modules whose logger is not named after their crate.
-const RENAMED: [(&str, &str); 11] = [
+const RENAMED: [(&str, &str); 12] = [
     ("strandline_admin::doctor", "strandline::client::doctor"),
     ("strandline_admin", "strandline::client::admin"),
+    ("strandline_mirror", "strandline::client::mirror"),
     ("strandline_network", "strandline::client"),
     ("strandline_python_source", "_strandline::source"),
     ("strandline_scan::store::joined", "strandline::tiered::joined"),

@@ -46,6 +46,7 @@ mod error;
 pub mod group;
 mod key;
 pub mod listener;
+pub mod mirror;
 pub mod names;
 mod of_listener;
 mod origin;

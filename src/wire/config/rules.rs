@@ -8,7 +8,7 @@ use super::key::Scope;
 use super::listener::{Role, SecurityProtocol};
 use super::value::split_list;
 use super::values::{Layer, Values};
-use super::{broker, client, client_metrics, group, listener, security, tiered, topic};
+use super::{broker, client, client_metrics, group, listener, mirror, security, tiered, topic};
 
 /// Why a build without the feature `iceberg` has no tables.
 pub const WITHOUT_ICEBERG: &str =
@@ -47,7 +47,7 @@ fn topic_rules(values: &Values) -> Option<String> {
             "min.compaction.lag.ms is {least} and max.compaction.lag.ms is {most}: the first must not be larger"
         ));
     }
-    if values.get(topic::REMOTE_STORAGE_ENABLE) { tiered::rules(values) } else { None }
+    mirror::rules(values).or_else(|| values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiered::rules(values))?)
 }
 
 fn broker_rules(values: &Values) -> Option<String> {

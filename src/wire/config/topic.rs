@@ -110,6 +110,12 @@ keys! {
     /// The number of in-sync replicas that a write with acks=all needs.
     MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
+    /// The topic of which this one is a mirror, as CLUSTER_ID/TOPIC_ID. Only Strandline has this key; a mirror sets it.
+    MIRROR_SOURCE: Option<Text> = "mirror.source", (null), Any, Medium, Honoured, OnlyWhileRunning;
+    /// Whether a mirror topic is read-only (mirroring), or was promoted (stopped). Only Strandline has this key.
+    MIRROR_STATE: Option<Text> = "mirror.state", (null), OneOf(&["mirroring", "stopped"]), Medium, Honoured, OnlyWhileRunning;
+    /// When a compacted mirror topic last had all records of its source, in milliseconds since 1970. Only Strandline has this key.
+    MIRROR_SYNCED_MS: Option<Text> = "mirror.synced.ms", (null), Any, Low, Honoured, OnlyWhileRunning;
     /// Whether the file of a new segment gets its full size at once.
     PREALLOCATE: Bool = "preallocate", (false), Any, Medium, NotYet, ClusterWide,
         synonyms [from(b::LOG_PREALLOCATE.name())];

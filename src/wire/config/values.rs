@@ -304,7 +304,8 @@ impl Values {
         };
         let value = value.filter(|_| !def.is_sensitive());
         // Tools that copy the configs of a topic leave out those that are read-only.
-        let read_only = def.is_read_only() || def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name();
+        let is_own = def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name() || super::mirror::is_own_key(def.name);
+        let read_only = def.is_read_only() || is_own;
         Some(Described { def, value, source, read_only, synonyms })
     }
 

@@ -332,6 +332,19 @@ impl<'a> Batch<'a> {
         Bytes::from(copy)
     }
 
+    /// Appends the copy of this batch for a mirror topic to `out`: it has no producer, belongs to no transaction, and has
+    /// its leader epoch in the base sequence, which is unused without a producer.
+    pub fn write_without_producer(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(self.bytes);
+        let copy = &mut out[start..];
+        put(copy, ATTRIBUTES_AT, &(self.attributes() & !TRANSACTIONAL_BIT).to_be_bytes());
+        put(copy, PRODUCER_ID_AT, &(-1i64).to_be_bytes());
+        put(copy, PRODUCER_EPOCH_AT, &(-1i16).to_be_bytes());
+        put(copy, BASE_SEQUENCE_AT, &self.partition_leader_epoch().to_be_bytes());
+        seal(copy);
+    }
+
     /// Returns a copy with another compression, as a topic's `compression.type` requires. The decompressed records are
     /// unchanged.
     ///

@@ -5,11 +5,11 @@
 //! timestamp, and the timestamp deltas are relative to it.
 
 use bytes::Bytes;
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{Offset, Timestamp};
 
 use super::batch::{
-    ATTRIBUTES_AT, BASE_TIMESTAMP_AT, Batch, CODEC_BITS, COUNT_AT, DELETE_HORIZON_BIT, HEADER_LEN, LENGTH_AT,
-    LOG_OVERHEAD, MAX_TIMESTAMP_AT, TimestampType, put, seal,
+    ATTRIBUTES_AT, BASE_TIMESTAMP_AT, Batch, CODEC_BITS, COUNT_AT, DELETE_HORIZON_BIT, HEADER_LEN, LAST_DELTA_AT,
+    LENGTH_AT, LOG_OVERHEAD, MAX_TIMESTAMP_AT, TimestampType, put, seal,
 };
 use super::builder::push_varint;
 use super::compression::Compression;
@@ -58,6 +58,30 @@ impl Batch<'_> {
             return Ok(None);
         }
         self.with_records(&kept, count, max_timestamp, base_timestamp, delete_horizon).map(Some)
+    }
+
+    /// Returns a copy with the base offset `first`, which must be inside this batch, and without the records before it.
+    ///
+    /// # Errors
+    /// Any [`BatchError`] that reading the records may give.
+    pub fn starting_at(&self, first: Offset, limit: usize) -> Result<Bytes, BatchError> {
+        let body = self.body(limit)?;
+        let (mut kept, mut count, mut max_timestamp) = (Vec::new(), 0, -1);
+        for record in body.iter() {
+            let record = record?;
+            if record.offset >= first {
+                (count, max_timestamp) = (count + 1, record.timestamp.max(max_timestamp));
+                write_record(&mut kept, &record, first, self.base_timestamp());
+            }
+        }
+        let mut copy = Vec::from(match count {
+            0 => self.emptied(),
+            _ => self.with_records(&kept, count, max_timestamp, self.base_timestamp(), None)?,
+        });
+        put(&mut copy, 0, &first.to_be_bytes());
+        put(&mut copy, LAST_DELTA_AT, &((self.last_offset() - first) as i32).to_be_bytes());
+        seal(&mut copy);
+        Ok(Bytes::from(copy))
     }
 
     /// Returns a copy in which each record has the content that `replace` returns. Everything else is as before.

@@ -20,7 +20,7 @@ const PARTITIONS: i32 = 10;
 
 fn produce() -> ProduceRequest {
     let records = batch(SMALL, Codec::None);
-    let data = |index| PartitionProduceData { index, records: Some(records.clone().into()) };
+    let data = |index| PartitionProduceData { index, records: Some(records.clone().into()), ..Default::default() };
     let topic = TopicProduceData { topic_id: Uuid([7; 16]), ..TopicProduceData::default() };
     ProduceRequest {
         acks: -1,

@@ -34,7 +34,7 @@ fn create() -> Vec<u8> {
 }
 
 fn produce(records: Bytes) -> Vec<u8> {
-    let partition_data = vec![PartitionProduceData { index: 0, records: Some(Records(records)) }];
+    let partition_data = vec![PartitionProduceData { index: 0, records: Some(Records(records)), ..Default::default() }];
     let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     frame(&ProduceRequest { acks: -1, timeout_ms: 1000, topic_data, ..Default::default() }, 9)
 }

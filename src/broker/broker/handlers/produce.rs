@@ -17,6 +17,8 @@
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
 //!             to the transaction: `broker/first_batches.rs`. Such a batch needs a transactional id in the request
 //!             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED), and all must come from one producer (INVALID_PRODUCER_ID_MAPPING)
+//!   mirrors   a mirror topic refuses producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
+//!             for the replicas: `replica/mirroring.rs`
 //!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, from version 10 on with its id and address
 
 use std::collections::HashMap;
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::ids::{Timestamp, TopicPartition, Uuid};
 use strandline_log::{Admission, AppendError, FirstBatch, Guard, Origin};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
 use strandline_metadata::topic_name;
@@ -270,6 +272,9 @@ async fn append(
     if topic_name::is_internal(&partition.id().topic) && context.client_id.as_deref() != Some(ADMIN_CLIENT) {
         return (refuse(data.index, ErrorCode::INVALID_TOPIC_EXCEPTION, None), None);
     }
+    if data.mirror.is_set {
+        return append_mirrored(partition, data, partitions.node.clock.now());
+    }
     let guard = match guards.and_then(|guards| guards.get(partition.id())) {
         Some(Ok(guard)) => *guard,
         Some(Err(code)) => return (refuse(data.index, *code, Some(code.message().to_owned())), None),
@@ -316,6 +321,27 @@ async fn append(
             }
             (response, None)
         }
+    }
+}
+
+/// Appends the batches of a mirror. Returns the response, and what to wait for before it is sent.
+fn append_mirrored(
+    partition: Arc<Partition>,
+    data: PartitionProduceData,
+    now: Timestamp,
+) -> (PartitionProduceResponse, Option<(Arc<Partition>, Replication)>) {
+    let offsets = (data.mirror.expected_end, data.mirror.log_start);
+    let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
+    let (response, log_start_offset) = (refuse(data.index, ErrorCode::NONE, None), partition.log_start_offset());
+    match appended {
+        Ok((mirror_end, replication)) => {
+            (PartitionProduceResponse { mirror_end, log_start_offset, ..response }, Some((partition, replication)))
+        }
+        Err(ref error @ WriteError::OtherEnd { end: mirror_end, source_epoch: mirror_epoch }) => {
+            let error_code = error.code();
+            (PartitionProduceResponse { error_code, mirror_end, mirror_epoch, log_start_offset, ..response }, None)
+        }
+        Err(error) => (refuse(data.index, error.code(), Some(error.to_string())), None),
     }
 }
 

@@ -306,6 +306,7 @@ pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
         flush_ms: values.get(topic::FLUSH_MS),
         file_delete_delay_ms: values.get(topic::FILE_DELETE_DELAY_MS),
         tiered: values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiering(values)),
+        mirror_of: strandline_config::mirror::mirrored_cluster(values),
         producer_id_expiration_ms: broker.get(broker::PRODUCER_ID_EXPIRATION_MS),
     }
 }

@@ -1,6 +1,8 @@
 //! The metrics of partitions and of the log dir.
 
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_config::mirror;
+use strandline_config::topic::{MIRROR_SOURCE, MIRROR_STATE};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_metadata::image::{PartitionImage, TopicImage};
 use strandline_metadata::{Image, ResourceType};
@@ -15,6 +17,8 @@ struct Topic {
     /// `min.insync.replicas`
     min_isr: usize,
     partitions: Vec<PartitionState>,
+    /// Of a mirror topic, the cluster id of its source and its state.
+    mirror: Option<(String, String)>,
 }
 
 /// A partition in the metadata.
@@ -40,7 +44,10 @@ impl Topic {
             is_moving: partition.is_reassigning(),
             is_here: partition.replicas.contains(&node),
         };
+        let config = |name| image.topic_config(&topic.name, name);
+        let mirror = config(MIRROR_SOURCE.name()).zip(config(MIRROR_STATE.name()));
         Topic {
+            mirror: mirror.map(|(source, state)| (mirror::cluster_of(source).to_owned(), state.to_owned())),
             name: topic.name.clone(),
             min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
             partitions: topic.partitions.iter().map(state).collect(),
@@ -98,6 +105,9 @@ impl Partitions {
             }
             if is_controller {
                 samples.add(Metric::TopicPartitions, &[&topic.name], topic.partitions.len());
+                if let Some((source, state)) = &topic.mirror {
+                    samples.add(Metric::MirrorTopic, &[&topic.name, source, state], 1);
+                }
             }
         }
         samples.add(Metric::Partitions, &[], counts.here);

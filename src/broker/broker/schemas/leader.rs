@@ -54,7 +54,8 @@ impl SchemaRegistry {
                 return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
             let (epoch, end) = (partition.leader_epoch(), partition.log_end_offset());
-            if partition.high_watermark() < end {
+            let refusal = partition.mirror_refusal();
+            if partition.high_watermark() < end && refusal.is_none() {
                 self.append(&partition, vec![(MARK.to_vec(), None)]).await?;
             }
             self.catch_up(&partition).await?;
@@ -71,6 +72,9 @@ impl SchemaRegistry {
             };
             if decision.records.is_empty() {
                 return Ok(Ok(decision.answer));
+            }
+            if let Some(sentence) = refusal {
+                return Ok(Err(Problem::new(42205, sentence)));
             }
             if partition.leader_epoch() != epoch || partition.log_end_offset() != end {
                 // Somebody else has written: the decision may be wrong.

@@ -229,7 +229,8 @@ impl SharePartitions {
                 },
             };
         }
-        let data = PartitionProduceData { index: grave.partition, records: Some(Records::from(batch)) };
+        let data =
+            PartitionProduceData { index: grave.partition, records: Some(Records::from(batch)), ..Default::default() };
         let name = Str::from(grave.topic.as_str());
         let topic = TopicProduceData { name, topic_id: grave.topic_id, partition_data: vec![data] };
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);

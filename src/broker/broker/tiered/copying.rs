@@ -255,6 +255,7 @@ impl RemoteSegments {
             let topic = &partition.id().topic;
             let known = image.topic(topic);
             let mut configs = image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default();
+            configs.retain(|name, _| !strandline_config::mirror::is_own_key(name));
             // Each state has its own part of the offsets in this value.
             if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
                 configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());

@@ -53,18 +53,20 @@ impl Registration {
 
     /// Creates the registration of a broker of this version with these listeners.
     pub fn at(id: NodeId, endpoints: Vec<BrokerEndpoint>, log_dir: Uuid) -> Registration {
-        let features = FEATURES.map(|(name, min_supported_version, max_supported_version)| BrokerFeature {
-            name: Str::from(name),
-            min_supported_version,
-            max_supported_version,
-        });
+        let features = FEATURES.into_iter().chain([features::MIRROR_FEATURE]).map(
+            |(name, min_supported_version, max_supported_version)| BrokerFeature {
+                name: Str::from(name),
+                min_supported_version,
+                max_supported_version,
+            },
+        );
         Registration {
             id,
             incarnation_id: Uuid::random(),
             endpoints,
             rack: None,
             log_dirs: vec![log_dir],
-            features: features.to_vec(),
+            features: features.collect(),
             previous_epoch: -1,
             has_lost_logs: false,
             is_cordoned: false,

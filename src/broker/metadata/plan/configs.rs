@@ -120,7 +120,9 @@ pub fn replace_configs(
     check(broker, (kind, name), &have, &wanted)?;
     if kind == ResourceType::Topic {
         let values = |configs: &Configs| Values::stored(Owner::topic(name), broker.clone(), configs).0;
-        strandline_config::tiered::check_change(&values(&have), &values(&wanted))
+        let (before, after) = (values(&have), values(&wanted));
+        strandline_config::tiered::check_change(&before, &after)
+            .and_then(|()| strandline_config::mirror::check_change(&before, &after))
             .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
     }
     let min_changes = have.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);

@@ -72,6 +72,10 @@ pub const FEATURES: [(&str, i16, i16); 6] = [
     (TRANSACTION_FEATURE, TRANSACTION_LEVELS.0, TRANSACTION_LEVELS.1),
 ];
 
+/// The feature with mirror topics. Brokers only register it. It never gets a level, because Apache Kafka and earlier releases
+/// could then not open the metadata.
+pub(super) const MIRROR_FEATURE: (&str, i16, i16) = ("strandline.mirror.version", 0, 1);
+
 /// The features that a cluster gets by an upgrade, with their levels.
 const AUTOMATIC: [(&str, i16); 3] =
     [(GROUP_FEATURE, GROUP_LEVELS.1), (SHARE_FEATURE, SHARE_LEVELS.1), (STREAMS_FEATURE, STREAMS_LEVELS.1)];

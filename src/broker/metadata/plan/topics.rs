@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_config::{Values, broker as broker_key, tiered, topic};
+use strandline_config::{Values, broker as broker_key, mirror, tiered, topic};
 use strandline_protocol::{ErrorCode, Str};
 
+use super::features::{MIRROR_FEATURE, supported_by_all};
 use super::{Plan, Refusal, configs, placement};
 use crate::image::{BrokerImage, Configs, Image, ResourceType, TopicImage};
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
@@ -68,6 +69,11 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
     }
     let assignments = assign(image, request, broker)?;
     let values = Values::topic(&request.name, broker.clone(), &request.configs)?;
+    if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, MIRROR_FEATURE.2) {
+        let sentence =
+            "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+    }
     // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::Origin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);

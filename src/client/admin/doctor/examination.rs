@@ -229,7 +229,16 @@ impl<'a> Examination<'a> {
                 let found = view.topics.get(name.as_str()).cloned().ok_or(code);
                 let known = || similar(&name, view.topics.keys().map(|known| &**known));
                 let similar = if found.is_err() { known() } else { None };
-                TopicFacts { name, is_in_question, found, similar, rights, min_isr: None, offsets: BTreeMap::new() }
+                TopicFacts {
+                    name,
+                    is_in_question,
+                    found,
+                    similar,
+                    rights,
+                    min_isr: None,
+                    mirror: None,
+                    offsets: BTreeMap::new(),
+                }
             })
             .collect();
         self.add_min_isr(&mut topics).await;
@@ -261,7 +270,7 @@ impl<'a> Examination<'a> {
         Ok(details.collect())
     }
 
-    /// Requests `min.insync.replicas` of the topics where it matters.
+    /// Requests `min.insync.replicas` and the state of a mirror, of the topics where they matter.
     async fn add_min_isr(&self, topics: &mut [TopicFacts]) {
         let matters = |topic: &&TopicFacts| {
             topic.found.is_ok()
@@ -274,9 +283,13 @@ impl<'a> Examination<'a> {
         };
         for (resource, configs) in described {
             let (Resource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
+            let mirror = crate::configs::mirror_state(&configs);
             let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
             let min = min.and_then(|config| config.value?.parse().ok());
-            topics.iter_mut().filter(|topic| topic.name == name).for_each(|topic| topic.min_isr = min);
+            topics
+                .iter_mut()
+                .filter(|topic| topic.name == name)
+                .for_each(|topic| (topic.min_isr, topic.mirror) = (min, mirror.clone()));
         }
     }
 

@@ -92,6 +92,8 @@ pub(super) struct TopicFacts {
     pub(super) rights: Option<Rights>,
     /// `min.insync.replicas`, if it matters.
     pub(super) min_isr: Option<usize>,
+    /// The cluster id of its source and its state, if it is a mirror topic whose configs were read.
+    pub(super) mirror: Option<(String, String)>,
     /// The offsets of each partition whose leader returned them.
     pub(super) offsets: BTreeMap<i32, Offsets>,
 }

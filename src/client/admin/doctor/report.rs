@@ -67,6 +67,7 @@ codes! {
     TopicMissing "topic-missing" "The topic does not exist."
     TopicDenied "topic-denied" "This user may not read the topic, or has no access to it at all."
     WriteDenied "write-denied" "This user may read the topic but not write to it."
+    MirrorTopic "mirror-topic" "The topic is a read-only mirror of a topic in another cluster."
     NoLeader "no-leader" "Partitions have no leader: they can be neither read nor written."
     UnderMinIsr "under-min-isr" "Partitions have fewer in-sync replicas than `min.insync.replicas`: writes with `acks=all` fail."
     UnderReplicated "under-replicated" "Partitions have replicas that are not in sync."

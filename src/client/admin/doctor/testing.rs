@@ -43,6 +43,7 @@ pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicFacts {
         similar: None,
         rights: None,
         min_isr: None,
+        mirror: None,
         offsets: Default::default(),
     }
 }

@@ -1,6 +1,7 @@
 //! Judges topics: whether they exist, have leaders and in-sync replicas, may be read, and have records.
 
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_config::mirror;
 use strandline_network::metadata::PartitionView;
 use strandline_protocol::ErrorCode;
 
@@ -14,6 +15,14 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
             Err(code) => missing(topic, code, report),
             Ok(_) if topic.is_in_question => {
                 rights(facts, topic, report);
+                if let Some((source, _)) = topic.mirror.as_ref().filter(|(_, state)| state == mirror::MIRRORING) {
+                    let text = format!(
+                        "Topic {} is a read-only mirror of cluster {source}: see its lag (`strandline mirror status`), \
+                         and promote it before you write here.",
+                        topic.name
+                    );
+                    report.warning(Code::MirrorTopic, text);
+                }
                 records(topic, report);
             }
             Ok(_) => {}

@@ -355,7 +355,11 @@ impl Partitions {
         let (mut topics, mut most) = (Vec::<TopicProduceData>::new(), i16::MAX);
         for Sent { slot, topic_id, ready } in sent {
             let queue = &self.all[*slot].queue;
-            let data = PartitionProduceData { index: queue.partition, records: Some(ready.bytes.clone().into()) };
+            let data = PartitionProduceData {
+                index: queue.partition,
+                records: Some(ready.bytes.clone().into()),
+                ..Default::default()
+            };
             match topics.iter_mut().find(|topic| *topic.name == *queue.topic) {
                 Some(topic) => topic.partition_data.push(data),
                 None => {

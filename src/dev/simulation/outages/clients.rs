@@ -59,7 +59,11 @@ impl Client {
     pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(NOW, None, Some(b"v"), std::iter::empty());
-        let partition_data = vec![PartitionProduceData { index, records: Some(Records(builder.build().unwrap())) }];
+        let partition_data = vec![PartitionProduceData {
+            index,
+            records: Some(Records(builder.build().unwrap())),
+            ..Default::default()
+        }];
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
         self.receive::<ProduceRequest>().await.responses[0].partition_responses[0].error_code

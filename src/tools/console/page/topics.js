@@ -130,6 +130,7 @@ export function heading(name, view, signal) {
         size(topic.size),
         topic.remote_size && `${size(topic.size - topic.remote_size)} local, ${size(topic.remote_size)} remote`,
         topic.table && `Iceberg table ${topic.table.name}, ${duration(topic.table.lag_ms)} behind`,
+        topic.mirror && `mirror of cluster ${topic.mirror[0]}, ${topic.mirror[1]}`,
         now === null ? null : `${rate(now)} written`,
       ];
       facts.replaceChildren(...parts.filter(Boolean).map((part) => h("span", null, part)), problems(topic) ?? "");

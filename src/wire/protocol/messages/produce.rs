@@ -42,6 +42,17 @@ message! {
         index: i32,
         /// A slice of the frame.
         records: Option<Records>,
+        /// Not Kafka's: makes this an append to a mirror topic, with any number of batches that have their offsets.
+        mirror: MirrorAppend [9+] tag 10000,
+    }
+
+    /// The conditions of an append to a mirror topic.
+    MirrorAppend {
+        is_set: bool,
+        /// The end that the log must have. Otherwise nothing is appended, and the error is OFFSET_OUT_OF_RANGE.
+        expected_end: i64,
+        /// The log start offset of the source. If it is after the end, the log continues there.
+        log_start: i64,
     }
 
     /// The result for each partition.
@@ -73,6 +84,10 @@ message! {
         error_message: Option<Str>                    [8+] ignorable,
         /// The current leader, with NOT_LEADER_OR_FOLLOWER.
         current_leader: LeaderIdAndEpoch              [10+] tag 0,
+        /// Not Kafka's: the end of the log after an append to a mirror topic, also one that expected another end.
+        mirror_end: i64                               [9+] tag 10000 ignorable = -1,
+        /// Not Kafka's: if the end was another, the source's leader epoch of the last batch; -1 if it is not known.
+        mirror_epoch: i32                             [9+] tag 10001 ignorable = -1,
     }
 
     /// A record because of which its batch was refused.

@@ -1,0 +1,91 @@
+//! The leader of a partition of a mirror topic: only a mirror appends to it, and only at the end that it expects.
+
+use bytes::Bytes;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_config::mirror::read_only;
+use strandline_log::{Admission, AppendInfo, Log, LogStart, Origin};
+use strandline_metrics::traffic::Flow;
+use strandline_record::batches;
+
+use super::error::WriteError;
+use super::partition::{Partition, Replication, Role};
+
+impl Partition {
+    /// Returns why this partition refuses producers, if it belongs to a mirror topic.
+    pub fn mirror_refusal(&self) -> Option<String> {
+        self.inner.lock().log.config().mirror_of.as_deref().map(|cluster_id| read_only(&self.id.topic, cluster_id))
+    }
+
+    /// Refuses an ordinary append. The marker of a transaction is acknowledged and not written, so that the transaction of a
+    /// producer that was refused can end.
+    pub(super) fn refuse_as_mirror(&self, log: &Log, admission: Admission) -> Result<AppendInfo, WriteError> {
+        if admission.origin == Origin::Client {
+            return Err(WriteError::Mirror(read_only(
+                &self.id.topic,
+                log.config().mirror_of.as_deref().unwrap_or_default(),
+            )));
+        }
+        let (end, log_start_offset) = (log.log_end_offset(), log.log_start_offset());
+        Ok(AppendInfo {
+            first_offset: end,
+            last_offset: end - 1,
+            log_append_time: -1,
+            log_start_offset,
+            duplicate: true,
+            size: 0,
+        })
+    }
+
+    /// Appends the batches of a mirror if the log ends at `expected_end`, and moves the log start towards `log_start`: up to
+    /// the high watermark, or past the end, which empties the log. Returns the new end, and what to wait for until all in-sync
+    /// replicas have it.
+    ///
+    /// # Errors
+    /// [`WriteError::OtherEnd`], [`WriteError::Mirror`] for an ordinary topic, and the errors of any append with `acks=all`.
+    pub fn append_mirrored(
+        &self,
+        records: &Bytes,
+        (expected_end, log_start): (Offset, Offset),
+        now: Timestamp,
+    ) -> Result<(Offset, Replication), WriteError> {
+        let mut guard = self.inner.lock();
+        let inner = &mut *guard;
+        let Role::Leading(leadership) = &mut inner.role else { return Err(WriteError::NotLeader(self.leader_hint())) };
+        let (log, epoch) = (&mut inner.log, self.leader_epoch());
+        if log.config().mirror_of.is_none() {
+            return Err(WriteError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
+        }
+        let (start, end) = (log.log_start_offset(), log.log_end_offset());
+        if end != expected_end {
+            let last = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
+            let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());
+            return Err(WriteError::OtherEnd { end, source_epoch });
+        }
+        if leadership.in_sync() < leadership.needed() {
+            return Err(WriteError::NotEnoughReplicas { in_sync: leadership.in_sync(), needed: leadership.needed() });
+        }
+        log.replicated(leadership.high_watermark());
+        if (end + 1..Offset::MAX / 2).contains(&log_start) {
+            log.begin_behind(&LogStart::empty(log_start), now).map_err(strandline_log::AppendError::from)?;
+            log.assign_leader_epoch(epoch);
+        }
+        log.delete_records(log_start.min(leadership.high_watermark()));
+        // The log may have grown in spite of an error.
+        let appended = log.append_mirrored(records, epoch, now);
+        if log.log_start_offset() != start {
+            self.shared_state.note_log_start();
+        }
+        let replication = Replication { offset: log.log_end_offset(), led: inner.led };
+        let effects = leadership.appended(replication.offset, self.shared_state.now(), &self.eligible());
+        self.show(inner);
+        drop(guard);
+        self.apply_effects(effects);
+        self.wake_followers();
+        let count = appended?;
+        if let Some(traffic) = self.traffic() {
+            traffic.add(Flow::RecordsIn, count);
+            traffic.add(Flow::BytesIn, records.len() as u64);
+        }
+        Ok((replication.offset, replication))
+    }
+}
