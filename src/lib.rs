@@ -46,6 +46,7 @@
 //! | **tables** | `scan` | scans, streams and `send_table`: record batches, mapped, fetched or in a store, to Arrow arrays and back |
 //! | | `iceberg-sink` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` |
 //! | **tools** | `snapshot` | forks, snapshots and restored clusters, as log dirs |
+//! | | `mirror` | a live copy of topics of any Kafka cluster, with the same offsets |
 //! | | `console` | the web page that shows a cluster, and its JSON API, for any Kafka cluster |
 //! | | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures |
 //! | | `cli` | the command line |

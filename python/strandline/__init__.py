@@ -64,7 +64,7 @@ from strandline._strandline import (
     open_log,
 )
 from strandline.differences import Differences
-from strandline.errors import KafkaError, StrandlineError
+from strandline.errors import KafkaError, MirrorError, PipelineError, StrandlineError
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
@@ -74,27 +74,29 @@ from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
-    from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, table
+    from strandline.mirror import Mirror, MirrorStatus
+    from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, table
     from strandline.postgres import Capture, Sink
 else:
-    _OF_PIPELINES = ("LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table")
-    _OF_POSTGRES = ("Capture", "Sink")
+    # The modules of jobs, with their names.
+    _JOBS = {
+        "mirror": ("Mirror", "MirrorStatus"),
+        "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "table"),
+        "postgres": ("Capture", "Sink"),
+    }
 
     def __getattr__(name: str) -> object:
-        """Import pipelines and connectors at their first use, so that other programs start faster."""
-        if name in _OF_POSTGRES:
-            import strandline.postgres
+        """Import a job at its first use, so that other programs start faster."""
+        from importlib import import_module
 
-            return getattr(strandline.postgres, name)
-        if name not in _OF_PIPELINES:
-            raise AttributeError(f"module 'strandline' has no attribute {name!r}", name=name)
-        import strandline.pipeline
-
-        return getattr(strandline.pipeline, name)
+        for module, names in _JOBS.items():
+            if name in names:
+                return getattr(import_module(f"strandline.{module}"), name)
+        raise AttributeError(f"module 'strandline' has no attribute {name!r}", name=name)
 
     def __dir__() -> list[str]:
-        """List the names of pipelines and connectors too."""
-        return [*globals(), *_OF_PIPELINES, *_OF_POSTGRES]
+        """List the names of jobs too."""
+        return [*globals(), *(name for names in _JOBS.values() for name in names)]
 
 
 __all__ = [
@@ -123,6 +125,9 @@ __all__ = [
     "LivePipeline",
     "Message",
     "Metrics",
+    "Mirror",
+    "MirrorError",
+    "MirrorStatus",
     "Network",
     "Pipeline",
     "PipelineError",

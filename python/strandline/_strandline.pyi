@@ -29,6 +29,7 @@ from typing_extensions import Self, Unpack, disjoint_base
 from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
+from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
 from strandline.postgres import Capture, Sink
 from strandline.queue import AsyncQueue, Queue
@@ -75,6 +76,7 @@ from strandline.typing import (
     Format,
     Headers,
     Mask,
+    MirrorOptions,
     Moment,
     Moments,
     Names,
@@ -118,6 +120,7 @@ __all__ = [
     "NativeBatch",
     "NativeBatches",
     "NativeJobs",
+    "NativeMirror",
     "NativeQueue",
     "NativeScan",
     "NativeStream",
@@ -429,6 +432,23 @@ class _Connected:
         -------
         Sink
             It has `run`, `start` and `reset`.
+        """
+    def mirror(self, source: Cluster | Client | str, **options: Unpack[MirrorOptions]) -> Mirror:
+        """Create a mirror: a live copy of another cluster's topics in this one, with the same offsets.
+
+        It sends no request yet.
+
+        Parameters
+        ----------
+        source : Client, Cluster or str
+            Any Kafka cluster, or its address. It is only read.
+        **options
+            `topics`, `start`, `config`, `groups` and `schemas`: see `Mirror`.
+
+        Returns
+        -------
+        Mirror
+            It has `run`, `start`, `status`, `promote` and `failover`.
         """
     def group(self, group_id: str) -> Group:
         """Return a group by its id; sends no request yet. The group lists its members and its lag.
@@ -4976,3 +4996,30 @@ class NativeBatch:
     def __arrow_c_array__(self, requested_schema: object | None = None) -> tuple[object, object]: ...
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object: ...
     def __len__(self) -> int: ...
+
+_MirrorCounts = tuple[dict[str, tuple[str, int, str | None]], int]
+
+@final
+class NativeMirror:
+    """A mirror with connections of its own, for one call or one run."""
+    def __new__(
+        cls,
+        clusters: tuple[object, object],
+        topics: list[str] | None,
+        start: object,
+        config: dict[str, Any] | None,
+        parts: tuple[bool, bool],
+    ) -> Self: ...
+    def begin(self, is_once: bool) -> None:
+        """Create the topics, and copy in the background."""
+    def progress(self) -> tuple[_MirrorCounts, bool]:
+        """Return the counts of the run, and whether they are its last ones."""
+    def end(self) -> None:
+        """End the run, and raise its error."""
+    def status(self) -> _MirrorCounts:
+        """Return the counts that both clusters report."""
+    def promote(self, timeout: float) -> list[str]:
+        """Promote the topics, and return their names."""
+    @staticmethod
+    def failover(target: object, topics: list[str] | None) -> list[str]:
+        """Make mirror topics writable, and return their names."""

@@ -20,7 +20,7 @@ from strandline._strandline import _error_table
 
 
 class StrandlineError(Exception):
-    """The base of `KafkaError`, `PipelineError` and `ExplorationError`."""
+    """The base of `KafkaError`, `PipelineError`, `MirrorError` and `ExplorationError`."""
 
 
 class KafkaError(StrandlineError):
@@ -95,6 +95,16 @@ class ForkedError(KafkaError):
 
 class PipelineError(StrandlineError, RuntimeError):
     """A pipeline, a sink or a capture cannot go on. Nothing of its current step was written."""
+
+
+class MirrorError(StrandlineError, RuntimeError):
+    """A mirror cannot connect, copy a topic or promote it."""
+
+    def __init__(self, message: str, topics: dict[str, str] | None = None) -> None:
+        """Create it with the sentence of each failed topic."""
+        super().__init__(message)
+        self.topics = topics or {}
+        """Why each topic has failed; empty if a cluster cannot be reached."""
 
 
 __all__ = sorted(

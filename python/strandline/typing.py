@@ -198,6 +198,16 @@ class SinkOptions(_Target, total=False):
     batch_rows: int
 
 
+class MirrorOptions(TypedDict, total=False):
+    """The keywords of `Mirror`."""
+
+    topics: Topics | None
+    start: Literal["earliest", "latest"] | Moment
+    config: Settings | None
+    groups: bool
+    schemas: bool
+
+
 __all__ = [
     "ArrowArray",
     "ArrowSchema",
@@ -215,6 +225,7 @@ __all__ = [
     "Headers",
     "Input",
     "Mask",
+    "MirrorOptions",
     "Model",
     "Moment",
     "Moments",

@@ -45,7 +45,7 @@ def _stop_all() -> None:
 
 
 class LivePipeline:
-    """A pipeline, a sink or a capture that runs in a thread; created by their method `start`.
+    """A pipeline, a sink, a capture or a mirror that runs in a thread; created by their method `start`.
 
     A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
     the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
@@ -132,13 +132,13 @@ class LivePipeline:
         return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:
-        from strandline._pipelines.store import printable
-
         def row(tag: str, cells: Any) -> str:
             return "<tr>" + "".join(f"<{tag}>{html.escape(f'{cell!s:.80}')}</{tag}>" for cell in cells) + "</tr>"
 
         page = f"<p>{html.escape(repr(self))}</p>"
         if (newest := self._runner.newest) is not None:
+            from strandline._pipelines.store import printable
+
             rows = "".join(row("td", values.values()) for values in printable(newest))
             page += f"<table>{row('th', newest.column_names)}{rows}</table>"
         return page

@@ -63,6 +63,7 @@ names! {
     html = "strandline._html": cluster, console, message, topic;
     loops = "strandline._workers.loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;
+    mirror = "strandline.mirror": Mirror, MirrorError;
     reduction = "strandline._sending.reduction": plain;
     pipeline = "strandline.pipeline": Pipeline;
     postgres = "strandline.postgres": Capture, Sink;

@@ -41,6 +41,8 @@ mod _strandline {
     #[pymodule_export]
     use super::clients::console::Console;
     #[pymodule_export]
+    use super::clients::mirror::NativeMirror;
+    #[pymodule_export]
     use super::clients::topic::Topic;
     #[pymodule_export]
     use super::cluster::Cluster;

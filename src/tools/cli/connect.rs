@@ -31,9 +31,18 @@ pub(super) struct Connect {
     /// A client config, by Kafka's name (may be repeated)
     #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
     client_configs: Vec<Secret>,
+    /// The option that has named the file, if it is another one.
+    #[arg(skip)]
+    file_option: Option<&'static str>,
 }
 
 impl Connect {
+    /// Returns the options for a second cluster, which the command names by options of its own.
+    pub(super) fn to(servers: &str, option: &'static str, file: Option<PathBuf>) -> Connect {
+        let bootstrap_server = Some(servers.to_owned());
+        Connect { bootstrap_server, command_config: file, client_configs: Vec::new(), file_option: Some(option) }
+    }
+
     /// Returns the configuration of a client of this scope. `own` has the values of the command's other options; -X
     /// overrides them, and they override the file.
     pub(super) fn values(&self, scope: Scope, own: &[(&str, &str)]) -> Result<Values, Failure> {
@@ -83,7 +92,8 @@ impl Connect {
     /// Returns the configs in the file of --command-config.
     fn file(&self) -> Result<Adopted, Failure> {
         let Some(path) = &self.command_config else { return Ok(Adopted::default()) };
-        let fail = |cause: &dyn Display| Failure::Sentence(format!("--command-config {}: {cause}", path.display()));
+        let option = self.file_option.unwrap_or("--command-config");
+        let fail = |cause: &dyn Display| Failure::Sentence(format!("{option} {}: {cause}", path.display()));
         let bytes = std::fs::read(path).map_err(|cause| fail(&cause))?;
         let pairs = properties::read(&bytes).map_err(|cause| fail(&cause))?;
         adopt(Scope::Client, Origin::Shared, pairs).map_err(|cause| fail(&cause))

@@ -1,5 +1,5 @@
 //! The command line: `strandline serve | init | format | console | cluster | topics | groups | transactions | users | acls |
-//! quotas | tokens | produce | load | consume | scan | snapshot | restore | verify | doctor | dump-log`.
+//! quotas | tokens | produce | load | consume | scan | mirror | snapshot | restore | verify | doctor | dump-log`.
 //!
 //! Each command has one file. [`run`] is the whole program: the binary calls it, and so does the Python package's
 //! `strandline` script. Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for a
@@ -18,6 +18,7 @@ mod format;
 mod groups;
 mod init;
 mod load;
+mod mirror;
 mod os;
 mod output;
 mod pandas_index;
@@ -96,6 +97,8 @@ enum Command {
     Consume(consume::Consume),
     /// Write a topic as a table to stdout: aligned, as JSON, CSV, Arrow or Parquet
     Scan(scan::ScanTopic),
+    /// Keep a live copy of any Kafka cluster, with the same offsets; promote it, or fail over
+    Mirror(mirror::Mirror),
     /// Write a snapshot of any Kafka cluster: a backup, or a fixture for tests
     Snapshot(snapshot::Snapshot),
     /// Make a data dir of a snapshot, also as of an earlier moment
@@ -161,6 +164,7 @@ fn parse_and_run(args: Vec<OsString>) -> i32 {
         Command::Load(load) => load.run(),
         Command::Consume(consume) => consume.run(),
         Command::Scan(scan) => scan.run(),
+        Command::Mirror(mirror) => mirror.run(),
         Command::Snapshot(snapshot) => snapshot.run(),
         Command::Restore(restore) => restore.run(),
         Command::Verify(verify) => verify.run(),

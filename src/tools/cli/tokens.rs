@@ -76,7 +76,7 @@ enum Action {
 }
 
 /// Parses a duration such as `12h`.
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let millis = units::millis(text).ok_or("it must be like 90s, 15m, 12h or 7d")?;
     // A number that is too large becomes the largest one.
     Ok(Duration::from_millis(millis as u64))

@@ -120,6 +120,30 @@ macro_rules! creates_clients {
                 diff::diff(py, self.source()?, other, diff::diff_options(topics, limit, ignore, by)?)
             }
 
+            /// Create a mirror: a live copy of another cluster's topics in this one, with the same offsets.
+            ///
+            /// It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// source : Client, Cluster or str
+            ///     Any Kafka cluster, or its address. It is only read.
+            /// **options
+            ///     `topics`, `start`, `config`, `groups` and `schemas`: see `Mirror`.
+            ///
+            /// Returns
+            /// -------
+            /// Mirror
+            ///     It has `run`, `start`, `status`, `promote` and `failover`.
+            #[pyo3(signature = (source, **options))]
+            fn mirror<'py>(
+                slf: &Bound<'py, Self>,
+                source: &Bound<'py, PyAny>,
+                options: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                strandline_python_names::mirror::Mirror.get(slf.py())?.call((slf, source), options)
+            }
+
             fn _source(&self) -> PyResult<SourceHandle> {
                 Ok(SourceHandle(self.source()?.clone()))
             }

@@ -1,0 +1,205 @@
+"""A live copy of another cluster's topics, with the same offsets: the result of `Cluster.mirror`.
+
+>>> import strandline as sl
+>>> with sl.Cluster() as old, sl.Cluster() as new:
+...     with old.producer() as producer:
+...         _ = producer.send("orders", "tea")
+...     status = new.mirror(old).run(until="latest")
+...     print(status.topics, len(new.diff(old)))
+{'orders': 'mirroring'} 0
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, Literal
+
+from strandline._arguments import convert
+from strandline._pipelines.job import BaseJob, BaseRunner
+from strandline._pipelines.specs import PipelineStatus
+from strandline._strandline import NativeMirror, connect
+from strandline.errors import MirrorError
+
+if TYPE_CHECKING:
+    from strandline._strandline import Client, Cluster
+    from strandline.typing import Duration, Moment, Settings, Topics
+
+__all__ = ["Mirror", "MirrorError", "MirrorStatus"]
+
+# How often a run reads the counts of the copy, in seconds.
+_TICK = 0.05
+
+
+class MirrorStatus(PipelineStatus):
+    """How far a mirror is.
+
+    ``lag`` is the number of offsets that the copies lack, up to the source's high watermarks. ``read`` and ``written``
+    count the records that this run has copied.
+    """
+
+    __module__ = "strandline"
+
+    topics: dict[str, str]
+    """The state of each topic: "pending" (not created yet), "mirroring", "stopped" (writable) or "failed"."""
+    lags: dict[str, int]
+    """The lag of each topic."""
+    failures: dict[str, str]
+    """Why each failed topic cannot be copied."""
+
+    def __repr__(self) -> str:
+        """Show the lag, and the state of each topic."""
+        failures = f", failures={self.failures}" if self.failures else ""
+        return f"MirrorStatus(lag={self.lag}, written={self.written}, topics={self.topics}{failures})"
+
+
+def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> MirrorStatus:
+    status = MirrorStatus(copied, copied, lag=sum(lag for _, lag, _ in topics.values()))
+    status.topics = {name: state for name, (state, _, _) in topics.items()}
+    status.lags = {name: lag for name, (_, lag, _) in topics.items()}
+    status.failures = {name: failure for name, (_, _, failure) in topics.items() if failure}
+    return status
+
+
+class _Runner(BaseRunner):
+    """Waits for a run. The copy itself is in Rust, and waits out outages by itself."""
+
+    kind = "mirror"
+
+    def __init__(self, mirror: Mirror, until: str | None) -> None:
+        super().__init__(mirror.name, mirror._client, until)
+        self.status = _status({}, 0)
+        self._mirror = mirror
+
+    def prepare(self) -> None:
+        self._native = self._mirror._native()
+        self._native.begin(self.until is not None)
+
+    def attempt(self) -> None:
+        try:
+            while True:
+                counts, is_last = self._native.progress()
+                self.status = _status(*counts)
+                self.has_begun()
+                if is_last:
+                    return
+                self.pause(_TICK)
+                # This raises once the cluster or the client is closed.
+                self.client._source()
+        finally:
+            native = self._native
+            del self._native
+            native.end()
+
+
+class Mirror(BaseJob):
+    """A live copy of topics of any Kafka, with the same offsets; created by `Cluster.mirror` or `Client.mirror`.
+
+    The copies are read-only until `promote` or `failover`. A mirror has no state of its own: each run continues at the
+    ends of the copies, and several runs at once do no harm. `run(until="latest")` copies all that exists, with the
+    offsets of groups, and then raises `MirrorError` if a topic has failed. Otherwise a run ends when all its topics
+    are writable.
+
+    Parameters
+    ----------
+    client : Cluster or Client
+        The Strandline cluster that gets the copies.
+    source : Client, Cluster or str
+        Any Kafka cluster from version 2.3 on, or its address. It is only read.
+    topics : str, Topic or list of those, optional
+        By default all but internal ones, also those that are created later.
+    start : {"earliest", "latest"} or a time, default "earliest"
+        Where the topics begin that a run creates at its beginning.
+    config : dict, optional
+        Topic configs for the copies, which override those that they take from the source.
+    groups : bool, default True
+        Whether the offsets of groups are copied.
+    schemas : bool, default True
+        Whether the topic `_schemas` is copied, so that the registry here has the same ids.
+    """
+
+    __module__ = "strandline"
+    _kind = "mirror"
+
+    def __init__(
+        self,
+        client: Cluster | Client,
+        source: Cluster | Client | str,
+        *,
+        topics: Topics | None = None,
+        start: Literal["earliest", "latest"] | Moment = "earliest",
+        config: Settings | None = None,
+        groups: bool = True,
+        schemas: bool = True,
+    ) -> None:
+        """Describe it; sends no request yet."""
+        if not (isinstance(source, str) or hasattr(source, "_source")):
+            raise TypeError(f"source is a {type(source).__name__}: it must be a Client, a Cluster or 'host:port'")
+        self._target, self._source = client, source
+        self._address = source if isinstance(source, str) else source.bootstrap_servers
+        self._topics = None if topics is None else convert.topics("topics", topics)
+        self._options: tuple[Any, Any, tuple[bool, bool]] = start, config and dict(config), (groups, schemas)
+
+    @property
+    def name(self) -> str:
+        """The address of its source, and its topics."""
+        return self._address if self._topics is None else f"{self._address}/{','.join(self._topics)}"
+
+    @property
+    def _client(self) -> Cluster | Client:
+        return self._target
+
+    def _writes(self, topic: str) -> bool:
+        return self._topics is None or topic in self._topics
+
+    def _new_runner(self, until: str | None) -> BaseRunner:
+        return _Runner(self, until)
+
+    def _native(self) -> NativeMirror:
+        with ExitStack() as stack:
+            source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
+            return NativeMirror((source._source(), self._target._source()), self._topics, *self._options)
+
+    def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
+        """Copy until Ctrl-C, or until all topics are writable. A topic that fails is logged, and the others go on.
+
+        Parameters
+        ----------
+        until : {"latest"}, optional
+            Returns once all records and offsets of groups that exist now are copied.
+
+        Raises
+        ------
+        MirrorError
+            If a cluster cannot be reached at the beginning; with `until`, also if a topic has failed.
+        """
+        status = super().run(until)
+        assert isinstance(status, MirrorStatus)
+        return status
+
+    def status(self) -> MirrorStatus:
+        """Ask both clusters for the state and the lag of each topic. This changes nothing, and needs no run."""
+        return _status(*self._native().status())
+
+    def promote(self, timeout: Duration = 30.0) -> list[str]:
+        """Copy the rest, make the topics writable, and return their names. Stop the clients of the source first.
+
+        Parameters
+        ----------
+        timeout : float, str or timedelta, default 30.0
+            How long to wait until the copy has had the source's ends for two seconds.
+
+        Raises
+        ------
+        MirrorError
+            If a topic has failed, is still written, has an open transaction or is behind: then all stay read-only. Or
+            if the source got records during the promotion: then all are writable, and it names the offsets.
+        """
+        return self._native().promote(convert.duration("timeout", timeout))
+
+    def failover(self) -> list[str]:
+        """Make the topics writable as they are, and return their names. It never contacts the source."""
+        return NativeMirror.failover(self._target._source(), self._topics)
+
+    def __repr__(self) -> str:
+        """Show the source and the topics."""
+        return f"<Mirror of {self.name}>"

@@ -1,0 +1,204 @@
+//! `strandline mirror run | status | promote | failover`: a live copy of another cluster.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::routing::get;
+use clap::{Args, Subcommand};
+use serde_json::json;
+use strandline_admin::Admin;
+use strandline_client::Connector;
+use strandline_common::datetime;
+use strandline_config::Scope;
+use strandline_mirror::{MirrorError, Options, Run, Start, State, Status, failover};
+use strandline_network::Network;
+use strandline_scan::scan::Position;
+
+use super::Failure;
+use super::connect::{self, Connect};
+use super::output::{Output, counted};
+use super::table::Table;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: strandline mirror run --source kafka:9092 -b new:9092\n         \
+                        strandline mirror promote --source kafka:9092 -b new:9092")]
+pub(super) struct Mirror {
+    #[command(flatten)]
+    connect: Connect,
+    /// Only these topics [default: all but internal ones]
+    #[arg(long, global = true, value_name = "NAME,..", value_delimiter = ',')]
+    topics: Option<Vec<String>>,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Copy topics, groups and schemas, until SIGTERM, Ctrl-C, or the promotion of all topics
+    Run {
+        #[command(flatten)]
+        source: Source,
+        /// Where the topics begin that this run creates at its start: earliest, latest, a time, or a duration back from now
+        #[arg(long, value_name = "TIME", default_value = "earliest")]
+        start: String,
+        /// A topic config that overrides the source's (may be repeated)
+        #[arg(long, value_name = "KEY=VALUE")]
+        config: Vec<String>,
+        /// End when all that exists now is copied
+        #[arg(long, value_name = "END", value_parser = ["latest"])]
+        until: Option<String>,
+        /// Serve the state and the lag of each topic at /metrics, on this port of 127.0.0.1, or at HOST:PORT
+        #[arg(long, value_name = "PORT")]
+        metrics: Option<String>,
+    },
+    /// Show the state and the lag of each topic; exits with 1 if one has failed
+    Status {
+        #[command(flatten)]
+        source: Source,
+        /// One JSON object per line instead of a table
+        #[arg(long)]
+        json: bool,
+    },
+    /// Copy the rest, and make the topics writable; stop the clients of the source first
+    Promote {
+        #[command(flatten)]
+        source: Source,
+        /// How long to wait for the source to be quiet and the copy to be complete
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = super::tokens::duration)]
+        timeout: Duration,
+    },
+    /// Make the topics writable as they are, without asking the source
+    Failover,
+}
+
+#[derive(Debug, Args)]
+struct Source {
+    /// Brokers of the cluster that is copied, one is enough
+    #[arg(long, value_name = "HOST:PORT,..")]
+    source: String,
+    /// File with the client configs for that cluster, such as those for TLS and authentication
+    #[arg(long, value_name = "FILE")]
+    source_config: Option<PathBuf>,
+    /// Do not copy the offsets of groups
+    #[arg(long)]
+    no_groups: bool,
+    /// Do not copy the topic _schemas
+    #[arg(long)]
+    no_schemas: bool,
+}
+
+impl Mirror {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        connect::run(async |connector| {
+            let target = network(&self.connect, &connector)?;
+            let mirror = |source: &Source, start, config| -> Result<_, Failure> {
+                let connect = Connect::to(&source.source, "--source-config", source.source_config.clone());
+                let (has_groups, has_schemas) = (!source.no_groups, !source.no_schemas);
+                let options = Options { topics: self.topics.clone(), start, config, has_groups, has_schemas };
+                Ok(strandline_mirror::Mirror::new(network(&connect, &connector)?, target.clone(), options))
+            };
+            match &self.action {
+                Action::Run { source, start, config, until, metrics } => {
+                    let config = config.iter().map(|text| connect::pair("--config", text).map(|(k, v)| (k.into(), v)));
+                    let mirror = mirror(source, start_of(start, &connector)?, config.collect::<Result<_, _>>()?)?;
+                    let stopped = connect::stop_signal()?;
+                    tokio::select! {
+                        ran = copy(&mirror, until.is_some(), metrics.as_deref(), &connector) => ran,
+                        () = stopped => if until.is_some() { Err("stopped before all was copied".into()) } else { Ok(()) },
+                    }
+                }
+                Action::Status { source, json } => {
+                    let status =
+                        mirror(source, Start::Earliest, Default::default())?.status().await.map_err(failure)?;
+                    show(&status, *json)?;
+                    status.check().map_err(failure)
+                }
+                Action::Promote { source, timeout } => {
+                    writable(mirror(source, Start::Earliest, Default::default())?.promote(*timeout).await)
+                }
+                Action::Failover => writable(failover(target.clone(), self.topics.as_deref()).await),
+            }
+        })
+    }
+}
+
+fn network(connect: &Connect, connector: &Connector) -> Result<Arc<Network>, Failure> {
+    Ok(Admin::new(connector.clone(), &connect.values(Scope::Admin, &[])?)?.network().clone())
+}
+
+fn start_of(text: &str, connector: &Connector) -> Result<Start, Failure> {
+    match (text, Position::ago(text, connector.clock.now()), datetime::parse(text)) {
+        ("earliest", ..) => Ok(Start::Earliest),
+        ("latest", ..) => Ok(Start::Latest),
+        (_, Some(Position::Time(time)), _) | (.., Some(time)) => Ok(Start::Time(time)),
+        _ => Err(format!("--start {text}: it must be earliest, latest, a time like 2026-03-01T12:00:00Z, or like 15m")
+            .into()),
+    }
+}
+
+/// Prints a line for each failed topic.
+fn failure(error: MirrorError) -> Failure {
+    let MirrorError::Topics(topics) = error else { return error.into() };
+    topics.values().for_each(|sentence| eprintln!("strandline: {sentence}"));
+    Failure::Reported
+}
+
+async fn copy(
+    mirror: &Arc<strandline_mirror::Mirror>,
+    is_once: bool,
+    metrics: Option<&str>,
+    connector: &Connector,
+) -> Result<(), Failure> {
+    let run = Arc::new(mirror.begin().await.map_err(failure)?);
+    if let Some(address) = metrics {
+        let (host, port) = address.rsplit_once(':').unwrap_or(("127.0.0.1", address));
+        let port = port.parse().map_err(|_| format!("--metrics {address}: it must be PORT or HOST:PORT"))?;
+        let listener = connector.transport.bind(host.trim_matches(['[', ']']), port).await;
+        let listener = listener.map_err(|error| format!("--metrics {address}: {error}"))?;
+        let run = run.clone();
+        let page = Router::new().route("/metrics", get(async move || metrics_of(&run)));
+        tokio::spawn(strandline_console::http::serve(listener, connector.clock.clone(), page, std::future::pending()));
+    }
+    let copied =
+        run.status().topics.values().filter(|(state, _)| matches!(state, State::Mirroring | State::Pending)).count();
+    eprintln!("strandline: mirroring {}", counted(copied as u64, "topic", "topics"));
+    run.run(is_once).await.map_err(failure)?;
+    eprintln!("strandline: copied {}", counted(run.status().copied, "record", "records"));
+    Ok(())
+}
+
+/// Returns the status in Prometheus' text format. The name of a topic needs no escapes.
+fn metrics_of(run: &Run) -> String {
+    let status = run.status();
+    let mut page =
+        format!("# TYPE strandline_mirror_records counter\nstrandline_mirror_records_total {}\n", status.copied);
+    page.push_str("# TYPE strandline_mirror_lag gauge\n");
+    for (topic, (state, lag)) in &status.topics {
+        // Writing to a string cannot fail.
+        let _ = writeln!(page, "strandline_mirror_lag{{topic={topic:?},state={:?}}} {lag}", state.name());
+    }
+    page
+}
+
+fn show(status: &Status, json: bool) -> Result<(), Failure> {
+    let mut table = Table::new(&["topic", "state", "lag"]);
+    for (topic, (state, lag)) in &status.topics {
+        let lag = matches!(state, State::Mirroring | State::Pending).then_some(lag);
+        table.row([json!(topic), json!(state.name()), json!(lag)]);
+    }
+    let mut output = Output::stdout();
+    table.write(&mut output, json)?;
+    output.flush()
+}
+
+fn writable(topics: Result<Vec<String>, MirrorError>) -> Result<(), Failure> {
+    let (topics, mut output) = (topics.map_err(failure)?, Output::stdout());
+    if topics.is_empty() {
+        eprintln!("strandline: no topic was mirroring");
+    }
+    topics.iter().try_for_each(|topic| writeln!(output, "{topic} is writable"))?;
+    output.flush()
+}

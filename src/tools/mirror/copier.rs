@@ -1,0 +1,303 @@
+//! Sends the requests of all lanes, and gives them the responses.
+//!
+//! Each leader has one request of each kind at a time, with all its partitions. So a thousand idle partitions cost one
+//! waiting fetch for each broker of the source. A lane whose request fails backs off, and the metadata is refreshed.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition};
+use strandline_connection::ClientError;
+use strandline_network::MetadataScope;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::PartitionData;
+use strandline_protocol::messages::produce::PartitionProduceResponse;
+
+use super::SCHEMAS;
+use super::lane::{Append, Lane, Leader};
+use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
+use super::run::{Progress, Run};
+
+/// How long a fetch waits for records; and while other partitions of its leader will soon be ready for a fetch.
+const MAX_WAIT: Duration = Duration::from_millis(500);
+const SHORT_WAIT: Duration = Duration::from_millis(5);
+/// The number of fetched bytes of all partitions above which none is fetched.
+const BUFFER: usize = 16 << 20;
+/// How often the copier looks for new lanes and for ended backoffs.
+const TICK: Duration = Duration::from_millis(50);
+
+/// One of the two clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Side {
+    Source,
+    Target,
+}
+
+/// A kind of request, of which only one is in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Slot {
+    Append(NodeId),
+    Verify(NodeId),
+    Fetch(NodeId),
+    Metadata(Side),
+}
+
+/// The lanes that are ready for a request, by leader.
+#[derive(Default)]
+struct Due {
+    appends: BTreeMap<NodeId, (Vec<Ticket>, Vec<Append>)>,
+    epochs: BTreeMap<NodeId, (Vec<Ticket>, Vec<LeaderEpoch>)>,
+    fetches: BTreeMap<NodeId, Vec<Ticket>>,
+    /// The leaders with a partition that is left out of their fetch only for a moment.
+    hurried: HashSet<NodeId>,
+    /// The clusters whose metadata may be outdated.
+    doubted: HashSet<Side>,
+}
+
+impl Run {
+    /// Copies records for as long as it is awaited. With `is_dry` it appends nothing, and fetches each partition once.
+    pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
+            let (mut busy, mut turn) = (HashSet::new(), 0usize);
+            loop {
+                let due = self.due(&busy, is_dry);
+                let (sent, slots) = (&mut in_flight, &mut busy);
+                let mut send = move |slot, request| {
+                    if slots.insert(slot) {
+                        sent.push(finish(slot, request));
+                    }
+                };
+                for (leader, (tickets, appends)) in due.appends {
+                    send(Slot::Append(leader), Box::pin(self.append(leader, tickets, appends)));
+                }
+                for (leader, (tickets, epochs)) in due.epochs {
+                    send(Slot::Verify(leader), Box::pin(self.verify(leader, tickets, epochs)));
+                }
+                for (leader, mut tickets) in due.fetches {
+                    // A response is filled in the order of the request, so the partitions take turns at its front.
+                    turn = turn.wrapping_add(1);
+                    let first = turn % tickets.len();
+                    tickets.rotate_left(first);
+                    let is_new =
+                        |ticket: &Ticket| self.progress.lock().lane(ticket).is_some_and(|it| it.source.is_none());
+                    let is_hurried = due.hurried.contains(&leader) || tickets.iter().any(is_new);
+                    let max_wait = if is_hurried { SHORT_WAIT } else { MAX_WAIT };
+                    send(Slot::Fetch(leader), Box::pin(self.fetch(leader, tickets, max_wait)));
+                }
+                for side in due.doubted {
+                    send(Slot::Metadata(side), Box::pin(self.refresh(side)));
+                }
+                tokio::select! {
+                    Some(slot) = in_flight.next() => drop(busy.remove(&slot)),
+                    () = self.mirror.clock().sleep(TICK) => {}
+                }
+            }
+        })
+    }
+
+    fn due(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
+        let (source, target) = (self.mirror.source.network().view(), self.mirror.target.network().view());
+        let now = self.mirror.clock().monotonic();
+        let progress = &mut *self.progress.lock();
+        let mut due = Due::default();
+        due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
+        due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
+        let is_full = progress.lanes.values().map(Lane::buffered).sum::<usize>() >= BUFFER;
+        // No record is copied before the schemas that existed when the run began.
+        let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
+        progress.has_schemas |=
+            is_dry || schemas.is_none_or(|it| it.source.is_some_and(|ends| it.has_reached(ends.stable)));
+        let failed: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
+        for (id, lane) in
+            progress.lanes.iter_mut().filter(|(id, lane)| lane.is_ready(now) && !failed.contains(&id.topic))
+        {
+            let ticket = |lane: &Lane, topic_id, (_, leader_epoch): Leader| Ticket {
+                id: id.clone(),
+                topic_id,
+                generation: lane.generation,
+                leader_epoch,
+                offset: lane.next().unwrap_or(-1),
+            };
+            let Some(to) = target.leader(&id.topic, id.partition) else {
+                due.doubted.insert(Side::Target);
+                continue;
+            };
+            lane.note_target(to);
+            if !busy.contains(&Slot::Append(to.0))
+                && let Some(append) = lane.take_append(to, is_dry)
+            {
+                let (tickets, appends) = due.appends.entry(to.0).or_default();
+                tickets.push(ticket(lane, lane.spec.target_id, to));
+                appends.push(append);
+            }
+            let Some(from) = source.leader(&id.topic, id.partition) else {
+                due.doubted.insert(Side::Source);
+                continue;
+            };
+            // The survey of the topics reports one that was created again.
+            if source.topic_id(&id.topic) != lane.spec.source_id || is_dry && lane.source.is_some() {
+                continue;
+            }
+            let has_room = !is_full && lane.buffered() < PARTITION_BYTES as usize;
+            let may_fetch = lane.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
+            match lane.epoch_to_verify(from) {
+                Some(epoch) => {
+                    let (tickets, epochs) = due.epochs.entry(from.0).or_default();
+                    tickets.push(ticket(lane, lane.spec.source_id, from));
+                    epochs.push(epoch);
+                    due.hurried.insert(from.0);
+                }
+                None if !may_fetch => drop(due.hurried.insert(from.0)),
+                None if busy.contains(&Slot::Fetch(from.0)) => {}
+                None => due.fetches.entry(from.0).or_default().push(ticket(lane, lane.spec.source_id, from)),
+            }
+        }
+        due
+    }
+
+    async fn refresh(&self, side: Side) {
+        let topics: BTreeSet<Arc<str>> = self.progress.lock().lanes.keys().map(|id| id.topic.as_str().into()).collect();
+        let admin = if side == Side::Source { &self.mirror.source } else { &self.mirror.target };
+        // The network logs an outage, and the lanes ask again.
+        let _ = admin.network().refresh(MetadataScope::Topics(&Vec::from_iter(topics)), false).await;
+        self.mirror.clock().sleep(2 * TICK).await;
+    }
+
+    /// Calls `take` for each answer whose lane has not moved on. If it returns an error or there is no answer, the lane backs
+    /// off, or fails if its user lacks a permission.
+    fn answer<T>(
+        &self,
+        (side, tickets): (Side, &[Ticket]),
+        answers: Answers<T>,
+        mut take: impl FnMut(&mut Lane, &Ticket, T) -> Result<(), ErrorCode>,
+    ) {
+        let now = self.mirror.clock().monotonic();
+        let progress = &mut *self.progress.lock();
+        let failed =
+            answers.as_ref().err().map(|error: &ClientError| error.code().unwrap_or(ErrorCode::NETWORK_EXCEPTION));
+        let mut answers = answers.unwrap_or_default().into_iter();
+        let mut has_errors = false;
+        for ticket in tickets {
+            let answer = answers.next().flatten();
+            let Some(lane) =
+                progress.lane(ticket).filter(|lane| side == Side::Target || lane.next() == Some(ticket.offset))
+            else {
+                continue;
+            };
+            // A response lacks its partitions while the client is over its quota.
+            let code = failed.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
+            let Err(code) = answer.map_or(Err(code), |answer| take(lane, ticket, answer)) else { continue };
+            if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
+                let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
+                lane.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
+            }
+            if side == Side::Target {
+                lane.begin_again();
+            }
+            lane.back_off(now);
+            has_errors = true;
+        }
+        *(if side == Side::Source { &mut progress.doubts_source } else { &mut progress.doubts_target }) |= has_errors;
+    }
+
+    async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
+        let counts: BTreeMap<_, _> =
+            tickets.iter().zip(&appends).map(|(it, append)| (&it.id, append.records)).collect();
+        let answers = requests::append(self.mirror.target.network(), leader, &tickets, appends).await;
+        let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
+        self.answer((Side::Target, &tickets), answers, |lane, ticket, answer: PartitionProduceResponse| {
+            let range = (answer.log_start_offset, answer.mirror_end);
+            let problem = || {
+                let reason = answer.error_message.as_deref().unwrap_or(answer.error_code.message());
+                format!("the target refuses the records of {}: {reason}", ticket.id)
+            };
+            match answer.error_code {
+                ErrorCode::NONE => {
+                    lane.appended(range.0, range.1);
+                    copied += counts.get(&ticket.id).copied().unwrap_or(0);
+                }
+                ErrorCode::OFFSET_OUT_OF_RANGE => lane.continue_at(range, answer.mirror_epoch, now),
+                // The survey of the topics finds that this one was stopped.
+                code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
+                code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
+                    refusal = Some(problem());
+                    return Err(code);
+                }
+                code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
+                _ => lane.failure = Some(problem()),
+            }
+            Ok(())
+        });
+        self.progress.lock().copied += copied;
+        if let Some(refusal) = refusal {
+            self.warn_once(format!("{refusal}; trying again"));
+        }
+    }
+
+    async fn verify(&self, leader: NodeId, tickets: Vec<Ticket>, epochs: Vec<LeaderEpoch>) {
+        let answers = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
+        self.answer((Side::Source, &tickets), answers, |lane, ticket, answer| match answer.error_code {
+            ErrorCode::NONE => {
+                lane.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
+                Ok(())
+            }
+            code => Err(code),
+        });
+    }
+
+    async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
+        let (source, clock) = (self.mirror.source.network(), self.mirror.clock());
+        let sent = clock.now();
+        let answers = requests::fetch(source, leader, &tickets, max_wait).await;
+        let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
+        // Only then can a partition without batches not have lost its room to others.
+        let has_nothing = answers.iter().flatten().flatten().all(is_empty);
+        let (mut outside, mut hollow) = (Vec::new(), Vec::new());
+        self.answer((Side::Source, &tickets), answers, |lane, ticket, data| {
+            match data.error_code {
+                ErrorCode::NONE => {
+                    if has_nothing && lane.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset {
+                        hollow.push(ticket.clone());
+                    }
+                    lane.fetched(&ticket.id, data, sent);
+                }
+                ErrorCode::OFFSET_OUT_OF_RANGE => outside.push(ticket.clone()),
+                code => return Err(code),
+            }
+            Ok(())
+        });
+        if !outside.is_empty() {
+            let ranges = requests::ranges(source, &outside).await;
+            self.answer((Side::Source, &outside), ranges, |lane, ticket, range| {
+                lane.out_of_range(&ticket.id, range, clock.now());
+                if lane.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
+            });
+        }
+        for ticket in hollow {
+            let end = requests::end_of_hole(source, &ticket).await.map(|end| vec![end]);
+            self.answer((Side::Source, &[ticket]), end, |lane, ticket, end| {
+                lane.skip_to(&ticket.id, end, sent);
+                Ok(())
+            });
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the lane of a request, unless it has begun again.
+    fn lane(&mut self, ticket: &Ticket) -> Option<&mut Lane> {
+        self.lanes.get_mut(&ticket.id).filter(|lane| lane.generation == ticket.generation)
+    }
+}
+
+fn finish(slot: Slot, request: BoxFuture<'_, ()>) -> BoxFuture<'_, Slot> {
+    Box::pin(async move {
+        request.await;
+        slot
+    })
+}

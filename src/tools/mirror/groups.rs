@@ -1,0 +1,223 @@
+//! Copies the offsets of groups, in rounds.
+//!
+//! ```text
+//! read the offsets -> read the source's high watermarks -> wait until the copy has reached them -> commit
+//! ```
+//! A consumer writes its results before it commits. So after a failover no group is ahead of its results. A group is set back
+//! only if it has gone back on the source between two rounds, so consumers can move to the target before producers.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_config::topic as key;
+use strandline_connection::{ClientError, Result as ClientResult};
+use strandline_network::offsets::{CommittedOffset, LATEST};
+use strandline_protocol::ErrorCode;
+
+use super::run::{POLL, Run};
+use super::topics::{Configs, set_configs};
+use super::{Mirror, MirrorError, State};
+
+/// How long a round waits before it names the partition that holds it up.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+type Offsets = HashMap<TopicPartition, CommittedOffset>;
+
+/// The offsets of a group in the source.
+#[derive(Debug, Clone)]
+pub(super) struct Group {
+    is_share_group: bool,
+    /// Whether the source reports that it has members.
+    pub(super) is_active: bool,
+    offsets: Offsets,
+}
+
+/// The groups of a round, by id.
+pub(super) type Groups = BTreeMap<String, Group>;
+
+async fn offsets_of(cluster: &strandline_admin::Admin, id: &str, is_share_group: bool) -> ClientResult<Offsets> {
+    let found = match is_share_group {
+        true => cluster.share_start_offsets(id).await.map(|starts| {
+            starts.into_iter().map(|(partition, start)| (partition, CommittedOffset::new(start))).collect()
+        }),
+        false => cluster.group_offsets(id, None).await,
+    };
+    match found {
+        Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Offsets::new()),
+        found => found,
+    }
+}
+
+/// Returns the offsets to commit in the target, which has `current`. `before` are the source's in the last round.
+fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offsets {
+    let is_due = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
+        let has_gone_back = before.and_then(|before| before.get(id)).is_some_and(|it| it.offset > offset.offset);
+        let is_behind = |it: &CommittedOffset| it.offset < offset.offset;
+        let has_other_metadata = |it: &CommittedOffset| it.offset == offset.offset && it.metadata != offset.metadata;
+        has_gone_back || current.get(id).is_none_or(|it| is_behind(it) || has_other_metadata(it))
+    };
+    // With the source's leader epoch, which may be higher than the copy's, Java's consumer would read nothing.
+    let commit =
+        |it: &CommittedOffset| CommittedOffset { metadata: it.metadata.clone(), ..CommittedOffset::new(it.offset) };
+    now.iter().filter(is_due).map(|(id, offset)| (id.clone(), commit(offset))).collect()
+}
+
+impl Mirror {
+    /// Returns the partitions in which a group is further in the target than in the source.
+    pub(super) async fn further_here(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
+        let here = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
+        let is_further = |(id, it): &(TopicPartition, CommittedOffset)| {
+            group.offsets.get(id).is_some_and(|there| there.offset < it.offset)
+        };
+        let mut further: Vec<_> = here.into_iter().filter(is_further).map(|(id, _)| id).collect();
+        further.sort();
+        further
+    }
+}
+
+impl Run {
+    /// Runs one round. `before` has the groups of the last round, and gets those of this one.
+    pub(super) async fn round(&self, before: &mut Groups) -> Result<(), MirrorError> {
+        let began = self.mirror.clock().now();
+        let mut groups = if self.mirror.options.has_groups { self.read_groups().await? } else { Groups::new() };
+        // A topic or a partition that was created before the groups were read may have their results.
+        self.survey().await?;
+        let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
+        self.reach(&marks).await;
+        // After a failover, the round may have ended only because the topics that it waited for were stopped.
+        self.survey().await?;
+        let states = self.status().topics;
+        let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(it, _)| *it == state);
+        if marks.keys().any(|id| has_state(id, State::Stopped)) {
+            return Ok(());
+        }
+        self.save_synced(&marks, began).await?;
+        for (id, group) in &mut groups {
+            group.offsets.retain(|id, _| has_state(id, State::Mirroring) && marks.contains_key(id));
+            for (id, committed) in &mut group.offsets {
+                committed.offset = committed.offset.min(marks.get(id).copied().unwrap_or(0));
+            }
+            match self.commit(id, group, before.get(id)).await {
+                Err(error) if error.retriable() => return Err(MirrorError::Target(error)),
+                // It has members in the target, which commit by themselves.
+                Err(error)
+                    if matches!(error.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP)) => {}
+                Err(error) => self.left_out(id, ("target", "Read"), &error),
+                Ok(()) => {}
+            }
+        }
+        groups.retain(|_, group| !group.offsets.is_empty());
+        *before = groups;
+        Ok(())
+    }
+
+    fn left_out(&self, group: &str, (side, operation): (&str, &str), error: &ClientError) {
+        let reason = match error.code() {
+            Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => format!("the {side}'s user needs {operation} on it"),
+            _ => format!("the {side} refuses it: {error}"),
+        };
+        self.warn_once(format!("group {group:?} is not copied: {reason}"));
+    }
+
+    async fn read_groups(&self) -> Result<Groups, MirrorError> {
+        let mut groups = Groups::new();
+        for listed in self.mirror.source.list_groups().await.map_err(MirrorError::Source)? {
+            let (is_share_group, is_active) =
+                (listed.is_share_group(), !["", "Empty", "Dead"].contains(&&*listed.state));
+            match offsets_of(&self.mirror.source, &listed.id, is_share_group).await {
+                Ok(offsets) => drop(groups.insert(listed.id, Group { is_share_group, is_active, offsets })),
+                Err(error) if error.retriable() => return Err(MirrorError::Source(error)),
+                Err(error) => self.left_out(&listed.id, ("source", "Describe"), &error),
+            }
+        }
+        Ok(groups)
+    }
+
+    async fn commit(&self, id: &str, group: &Group, before: Option<&Group>) -> ClientResult<()> {
+        if group.offsets.is_empty() {
+            return Ok(());
+        }
+        let target = &self.mirror.target;
+        let current = offsets_of(target, id, group.is_share_group).await?;
+        match changes(&group.offsets, before.map(|before| &before.offsets), &current) {
+            due if due.is_empty() => Ok(()),
+            due if group.is_share_group => target.alter_share_group_offsets(id, &due).await,
+            due => target.alter_group_offsets(id, &due).await,
+        }
+    }
+
+    /// Waits until each partition whose topic is mirroring has reached its mark.
+    async fn reach(&self, marks: &HashMap<TopicPartition, Offset>) {
+        let clock = self.mirror.clock();
+        let patience = clock.monotonic() + PATIENCE;
+        while let Some((id, stable)) = self.first_behind(marks) {
+            if let Some(stable) = stable.filter(|_| clock.monotonic() >= patience) {
+                self.warn_once(format!(
+                    "the mirror waits for an open transaction at offset {stable} of {id} in the source"
+                ));
+            }
+            clock.sleep(POLL).await;
+        }
+    }
+
+    /// Returns a partition that has not reached its mark, with the offset of the open transaction that holds it up.
+    fn first_behind<'a>(
+        &self,
+        marks: &'a HashMap<TopicPartition, Offset>,
+    ) -> Option<(&'a TopicPartition, Option<Offset>)> {
+        let (states, progress) = (self.status().topics, self.progress.lock());
+        let is_copied =
+            |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring | State::Pending, _)));
+        let behind =
+            marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| match progress.lanes.get(id) {
+                None => Some((id, None)),
+                Some(lane) if lane.has_reached(*mark) => None,
+                Some(lane) => {
+                    Some((id, lane.source.map(|ends| ends.stable).filter(|stable| lane.has_reached(*stable))))
+                }
+            });
+        behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
+    }
+
+    /// Saves when compacted topics were in sync, if the saved time is older than a tenth of `delete.retention.ms`.
+    async fn save_synced(&self, marks: &HashMap<TopicPartition, Offset>, time: Timestamp) -> Result<(), MirrorError> {
+        let due: BTreeMap<String, Configs> = {
+            let (states, progress) = (self.status().topics, self.progress.lock());
+            let lanes = progress.lanes.iter().filter(|(id, lane)| {
+                let is_old = lane.spec.tombstones_ms.is_some_and(|kept| time - lane.spec.synced > kept / 10);
+                is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
+            });
+            let synced = Configs::from([(key::MIRROR_SYNCED_MS.name().to_owned(), time.to_string())]);
+            lanes.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
+        };
+        for (topic, error) in set_configs(&self.mirror.target, &due).await? {
+            self.warn_once(format!("could not save when topic {topic:?} was in sync: {error}"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offsets(offset: Option<Offset>) -> Offsets {
+        let committed = |offset| CommittedOffset { leader_epoch: 7, ..CommittedOffset::new(offset) };
+        offset.map(|offset| (TopicPartition::new("orders", 0), committed(offset))).into_iter().collect()
+    }
+
+    #[test]
+    fn a_group_is_set_back_only_if_it_has_gone_back_on_the_source() {
+        let due = |before: Option<Offset>, now, here| {
+            let due = changes(&offsets(Some(now)), Some(&offsets(before)), &offsets(here));
+            due.into_values().next().map(|it| (it.offset, it.leader_epoch))
+        };
+        assert_eq!(due(None, 5, None), Some((5, -1)));
+        assert_eq!(due(Some(3), 5, Some(3)), Some((5, -1)));
+        assert_eq!(due(Some(5), 5, Some(5)), None);
+        assert_eq!(due(None, 5, Some(8)), None, "the group has moved, and the mirror has restarted");
+        assert_eq!(due(Some(4), 5, Some(8)), None);
+        assert_eq!(due(Some(9), 5, Some(9)), Some((5, -1)));
+    }
+}

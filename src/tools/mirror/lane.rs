@@ -1,0 +1,310 @@
+//! The state of one partition's copy. It takes the responses of both clusters and the time, and does no I/O.
+//!
+//! ```text
+//! ask the target for its end -> verify that the source still has the copy's last batch -> fetch -> append
+//! ```
+//! Fetches run ahead of appends, up to a limit. After any doubt about the target, the lane begins again at the first step,
+//! and after each new leader epoch of the source at the second.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use strandline_common::datetime;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_protocol::messages::fetch::PartitionData;
+use strandline_record::BatchError;
+
+use super::plain::{self, Plain};
+
+/// The advice after a failure that only a new copy mends.
+pub(super) const COPY_AGAIN: &str = "delete the topic here to copy it again";
+/// How long a lane waits after an error.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+/// A partition's leader and its epoch.
+pub(super) type Leader = (NodeId, LeaderEpoch);
+
+/// The topic of a lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LaneSpec {
+    pub(super) source_id: Uuid,
+    pub(super) target_id: Uuid,
+    /// The source's `delete.retention.ms`, if it is compacted.
+    pub(super) tombstones_ms: Option<i64>,
+    /// `mirror.synced.ms` of the copy.
+    pub(super) synced: Timestamp,
+}
+
+/// The ends of a partition in the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SourceEnds {
+    pub(super) high_watermark: Offset,
+    pub(super) stable: Offset,
+}
+
+/// One request to append.
+#[derive(Debug, Clone)]
+pub(super) struct Append {
+    /// The end that the copy must have; -1 only asks for it.
+    pub(super) expected_end: Offset,
+    pub(super) log_start: Offset,
+    pub(super) batches: Bytes,
+    pub(super) records: u64,
+}
+
+/// What is known once the target has reported its end.
+#[derive(Debug)]
+struct Position {
+    /// The end of the copy after the appends that were answered.
+    end: Offset,
+    /// The offset of the next fetch.
+    next: Offset,
+    /// The source's leader epoch of the batch before `next`; -1 if it is not known.
+    last_epoch: LeaderEpoch,
+    /// The source's leader epoch in which that batch was found there.
+    verified_in: Option<LeaderEpoch>,
+    /// The batches from `end` to `next` that were not sent yet, and the number of their records.
+    batches: Vec<u8>,
+    records: u64,
+    /// The offset at which the copy must continue, because the source begins there.
+    jump: Option<Offset>,
+    /// The copy's log start.
+    start: Offset,
+    /// Whether all in-sync replicas of the copy are known to have `end`.
+    is_replicated: bool,
+}
+
+/// The copy of one partition.
+#[derive(Debug)]
+pub(super) struct Lane {
+    pub(super) spec: LaneSpec,
+    /// The source's log start, or a later start that the user chose.
+    wanted_start: Offset,
+    position: Option<Position>,
+    /// The leader of the copy that has the current append, or has answered the last one.
+    target: Option<Leader>,
+    is_appending: bool,
+    /// The number of times that the lane has begun again. A response with an earlier one is ignored.
+    pub(super) generation: u64,
+    not_before: Duration,
+    /// When the copy last had all committed records of the source, or none to keep in sync.
+    synced: Timestamp,
+    /// The end that all in-sync replicas of the copy had at the last append.
+    pub(super) copied_to: Option<Offset>,
+    pub(super) source: Option<SourceEnds>,
+    pub(super) failure: Option<String>,
+}
+
+impl Lane {
+    /// Creates a lane. `start` is the offset at which the user wants an empty copy to begin.
+    pub(super) fn new(spec: LaneSpec, start: Offset, generation: u64) -> Lane {
+        Lane {
+            spec,
+            wanted_start: start,
+            position: None,
+            target: None,
+            is_appending: false,
+            generation,
+            not_before: Duration::ZERO,
+            synced: spec.synced,
+            copied_to: None,
+            source: None,
+            failure: None,
+        }
+    }
+
+    /// Returns whether the lane may send a request.
+    pub(super) fn is_ready(&self, now: Duration) -> bool {
+        self.failure.is_none() && now >= self.not_before
+    }
+
+    /// Waits a moment before the next request.
+    pub(super) fn back_off(&mut self, now: Duration) {
+        self.not_before = now + BACKOFF;
+    }
+
+    /// Forgets the end of the copy, and all that was fetched.
+    pub(super) fn begin_again(&mut self) {
+        (self.position, self.target, self.is_appending) = (None, None, false);
+        self.generation += 1;
+    }
+
+    /// Returns the number of bytes that wait for an append.
+    pub(super) fn buffered(&self) -> usize {
+        self.position.as_ref().map_or(0, |position| position.batches.len())
+    }
+
+    /// Returns the number of offsets that the copy lacks.
+    pub(super) fn lag(&self) -> Offset {
+        let end = self.position.as_ref().map(|position| position.end).or(self.copied_to).unwrap_or(0);
+        self.source.map_or(0, |source| (source.high_watermark - end.max(self.wanted_start)).max(0))
+    }
+
+    /// Returns whether the copy has all offsets before `end` on all its in-sync replicas, and the source's log start.
+    pub(super) fn has_reached(&self, end: Offset) -> bool {
+        let is_settled = |it: &Position| it.verified_in.is_some() && it.start >= self.wanted_start;
+        self.source.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
+    }
+
+    /// Begins again if the copy has another leader epoch, because the new leader may have another start or end.
+    pub(super) fn note_target(&mut self, leader: Leader) {
+        if self.target.is_some_and(|known| known != leader) {
+            self.begin_again();
+        }
+    }
+
+    /// Returns the next append for this leader, if one is due. With `is_dry` it only ever asks for the end.
+    pub(super) fn take_append(&mut self, leader: Leader, is_dry: bool) -> Option<Append> {
+        let append = match &mut self.position {
+            _ if self.is_appending => return None,
+            None => Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 },
+            // A copy that would be wrong gets no append.
+            Some(position) if is_dry || position.verified_in.is_none() => return None,
+            Some(position) => {
+                let log_start = position.jump.take().unwrap_or(self.wanted_start.min(position.end));
+                if position.batches.is_empty() && position.is_replicated && log_start <= position.start {
+                    return None;
+                }
+                let (batches, records) = (std::mem::take(&mut position.batches), std::mem::take(&mut position.records));
+                Append { expected_end: position.end, log_start, batches: batches.into(), records }
+            }
+        };
+        (self.target, self.is_appending) = (Some(leader), true);
+        Some(append)
+    }
+
+    /// Notes that an append has succeeded, after which the copy has these offsets.
+    pub(super) fn appended(&mut self, start: Offset, end: Offset) {
+        if let Some(position) = &mut self.position {
+            (position.start, position.end, position.is_replicated) = (start, end, true);
+        }
+        (self.is_appending, self.copied_to) = (false, Some(end));
+    }
+
+    /// Continues at the end that the copy has. `last_epoch` is the source's leader epoch of its last batch.
+    pub(super) fn continue_at(&mut self, (start, end): (Offset, Offset), last_epoch: LeaderEpoch, now: Timestamp) {
+        (self.is_appending, self.generation) = (false, self.generation + 1);
+        self.copied_to = self.copied_to.min(Some(end));
+        if start == end {
+            self.synced = now;
+        }
+        let (batches, jump) = (Vec::new(), None);
+        let (next, records, verified_in, is_replicated) = (end, 0, None, false);
+        self.position =
+            Some(Position { end, next, last_epoch, verified_in, batches, records, jump, start, is_replicated });
+        if self.wanted_start > end {
+            self.jump_to(self.wanted_start);
+        }
+    }
+
+    fn jump_to(&mut self, start: Offset) {
+        self.wanted_start = start;
+        if let Some(position) = &mut self.position {
+            (position.next, position.jump, position.last_epoch) = (start, Some(start), -1);
+            (position.batches, position.records) = (Vec::new(), 0);
+        }
+    }
+
+    /// Returns the offset of the next fetch.
+    pub(super) fn next(&self) -> Option<Offset> {
+        self.position.as_ref().map(|position| position.next)
+    }
+
+    /// Returns the epoch whose end this leader of the source must be asked for before a fetch, if there is one.
+    pub(super) fn epoch_to_verify(&mut self, (_, epoch): Leader) -> Option<LeaderEpoch> {
+        let position = self.position.as_mut().filter(|position| position.verified_in != Some(epoch))?;
+        position.verified_in = (position.last_epoch < 0).then_some(epoch);
+        (position.last_epoch >= 0).then_some(position.last_epoch)
+    }
+
+    /// Takes the answer of the source's leader in epoch `current`: its largest epoch up to the lane's, and where that ends.
+    pub(super) fn verified(&mut self, id: &TopicPartition, current: LeaderEpoch, (epoch, end): (LeaderEpoch, Offset)) {
+        let Some(position) = &mut self.position else { return };
+        if epoch >= position.last_epoch && end >= position.next {
+            position.verified_in = Some(current);
+        } else if position.next > position.end {
+            // The lost records may be those that were only fetched.
+            self.begin_again();
+        } else {
+            let from = end.clamp(position.start, (position.next - 1).max(position.start));
+            self.lost(id, from);
+        }
+    }
+
+    fn lost(&mut self, id: &TopicPartition, from: Offset) {
+        let problem = format!("the source has lost the records of {id} from offset {from} on, which the copy has");
+        self.failure = Some(format!("{problem}: {COPY_AGAIN}"));
+    }
+
+    /// Takes the start and the end of the source's log, after it has refused the offset of a fetch.
+    pub(super) fn out_of_range(&mut self, id: &TopicPartition, (start, end): (Offset, Offset), now: Timestamp) {
+        let Some(position) = &self.position else { return };
+        let (next, has_records) = (position.next, position.start < position.next && position.jump.is_none());
+        if end < next && next > position.end {
+            // An offset that the user chose as the start does not exist, or fetched records are lost.
+            self.wanted_start = self.wanted_start.min(end);
+            self.begin_again();
+        } else if end < next {
+            self.lost(id, end);
+        } else if start > next {
+            if has_records {
+                tracing::warn!("the source has deleted {id} from offset {next} to {start} before it was copied");
+            }
+            self.synced = now;
+            self.jump_to(start);
+        }
+    }
+
+    /// Takes the response to a fetch that was sent at `sent`.
+    pub(super) fn fetched(&mut self, id: &TopicPartition, data: PartitionData, sent: Timestamp) {
+        let Some(from) = self.next() else { return };
+        let stable = data.last_stable_offset;
+        self.source = Some(SourceEnds { high_watermark: data.high_watermark, stable });
+        self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
+        let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
+        match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), (from, stable)) {
+            Ok(plain) => self.add(id, plain, sent),
+            Err(BatchError::Magic { base_offset, .. }) => {
+                let problem = format!("{id} has records in a format before Kafka 0.11 at offset {base_offset}");
+                self.failure = Some(format!("{problem}: {COPY_AGAIN}, with a --start after them"));
+            }
+            Err(error) => self.failure = Some(format!("the source's {id} cannot be read: {error}")),
+        }
+    }
+
+    /// Continues at `end`, because compaction has removed all records before it.
+    pub(super) fn skip_to(&mut self, id: &TopicPartition, end: Offset, sent: Timestamp) {
+        let mut gap = Plain { next: end, epoch: Some(-1), has_holes: true, ..Plain::default() };
+        if self.next() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
+            self.add(id, gap, sent);
+        }
+    }
+
+    fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
+        let Some(position) = &mut self.position else { return };
+        let synced = self.synced.max(self.spec.synced);
+        if plain.has_holes && self.spec.tombstones_ms.is_some_and(|kept| sent.saturating_sub(synced) > kept) {
+            let (topic, when) = (&id.topic, datetime::show(synced));
+            self.failure = Some(format!(
+                "topic {topic:?} was last in sync at {when}, longer ago than delete.retention.ms, so the copy may keep \
+                 deleted keys: {COPY_AGAIN}"
+            ));
+            return;
+        }
+        if position.batches.is_empty() {
+            position.batches = plain.batches;
+        } else {
+            position.batches.extend_from_slice(&plain.batches);
+        }
+        position.records += plain.records;
+        (position.next, position.last_epoch) = (plain.next, plain.epoch.unwrap_or(position.last_epoch));
+        // Records that are only fetched do not count, because they may never be appended.
+        let has_all = self.source.is_some_and(|source| position.end >= source.stable);
+        if has_all || position.start == position.end {
+            self.synced = sent;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

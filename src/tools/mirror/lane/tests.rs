@@ -1,0 +1,181 @@
+//! A lane against a model of both logs.
+
+use proptest::prelude::*;
+use strandline_protocol::messages::fetch::AbortedTransaction;
+use strandline_record::{Batch, BatchBuilder, BatchOptions, EndTxnMarker, ProducerState, batches};
+
+use super::*;
+
+const SPEC: LaneSpec = LaneSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
+const LEADER: Leader = (1, 3);
+
+fn id() -> TopicPartition {
+    TopicPartition::new("orders", 0)
+}
+
+/// A log with the transactions of three producers.
+#[derive(Default)]
+struct Source {
+    batches: Vec<Bytes>,
+    end: Offset,
+    /// The offsets of each open transaction.
+    open: [Vec<Offset>; 3],
+    /// The producer, the first offset and the offset of the marker of each aborted transaction.
+    aborted: Vec<(i64, Offset, Offset)>,
+    committed: Vec<Offset>,
+}
+
+impl Source {
+    fn push(&mut self, batch: &[u8]) {
+        let batch = Batch::parse(batch).unwrap();
+        self.batches.push([&batch.stamped_prefix(self.end, LEADER.1), &batch.as_bytes()[16..]].concat().into());
+        self.end += i64::from(batch.record_count());
+    }
+
+    fn write(&mut self, producer: Option<usize>, count: i64) {
+        let state = producer.map(|id| ProducerState { id: id as i64, epoch: 0, base_sequence: 0 });
+        let options = BatchOptions { transactional: state.is_some(), ..BatchOptions::default() };
+        let mut builder = BatchBuilder::new(BatchOptions { producer: state.unwrap_or(options.producer), ..options });
+        for offset in self.end..self.end + count {
+            builder.append(offset, None, Some(offset.to_string().as_bytes()), std::iter::empty());
+            producer.map_or(&mut self.committed, |id| &mut self.open[id]).push(offset);
+        }
+        self.push(&builder.build().unwrap());
+    }
+
+    fn end_transaction(&mut self, producer: usize, committed: bool) {
+        let offsets = std::mem::take(&mut self.open[producer]);
+        match offsets.first() {
+            Some(first) if !committed => self.aborted.push((producer as i64, *first, self.end)),
+            _ => self.committed.extend(offsets),
+        }
+        self.push(&EndTxnMarker { committed, coordinator_epoch: 0 }.build(0, producer as i64, 0).unwrap());
+    }
+
+    fn stable(&self) -> Offset {
+        self.open.iter().filter_map(|offsets| offsets.first().copied()).min().unwrap_or(self.end)
+    }
+
+    fn fetch(&self, from: Offset, count: usize) -> PartitionData {
+        let found = self.batches.iter().filter(|batch| Batch::parse(batch).unwrap().next_offset() > from);
+        let records: Vec<u8> = found.take(count).flat_map(|batch| batch.to_vec()).collect();
+        let aborted = self.aborted.iter().filter(|(.., marker)| *marker >= from);
+        PartitionData {
+            high_watermark: self.end,
+            last_stable_offset: self.stable(),
+            aborted_transactions: Some(
+                aborted
+                    .map(|&(producer_id, first_offset, _)| AbortedTransaction { producer_id, first_offset })
+                    .collect(),
+            ),
+            records: Some(Bytes::from(records).into()),
+            ..PartitionData::default()
+        }
+    }
+}
+
+/// The offsets of the records of a copy, and its start and end.
+#[derive(Default)]
+struct Target {
+    offsets: Vec<Offset>,
+    start: Offset,
+    end: Offset,
+}
+
+impl Target {
+    /// Carries out the lane's next append. With `is_lost`, the lane gets no response.
+    fn serve(&mut self, lane: &mut Lane, is_lost: bool) {
+        let Some(append) = lane.take_append(LEADER, false) else { return };
+        if append.expected_end != self.end {
+            return lane.continue_at((self.start, self.end), -1, 0);
+        }
+        (self.start, self.end) = (self.start.max(append.log_start), self.end.max(append.log_start));
+        for batch in batches(&append.batches).map(Result::unwrap) {
+            assert!(batch.base_offset() >= self.end && !batch.has_producer_id() && !batch.is_transactional());
+            assert_eq!((batch.verify_crc(), batch.base_sequence()), (Ok(()), LEADER.1));
+            for record in batch.body(1 << 20).unwrap().iter().map(Result::unwrap) {
+                assert_eq!(
+                    (record.timestamp, record.value),
+                    (record.offset, Some(record.offset.to_string().as_bytes()))
+                );
+                self.offsets.push(record.offset);
+            }
+            self.end = batch.next_offset();
+        }
+        if is_lost { lane.begin_again() } else { lane.appended(self.start, self.end) }
+    }
+}
+
+fn fetch(lane: &mut Lane, source: &Source, count: usize) {
+    if lane.epoch_to_verify(LEADER).is_some() {
+        lane.verified(&id(), LEADER.1, (LEADER.1, source.end));
+    }
+    if let Some(next) = lane.next() {
+        lane.fetched(&id(), source.fetch(next, count), 0);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_copy_is_a_prefix_of_the_committed_records_whatever_two_processes_do(
+        start in 0..3i64,
+        steps in prop::collection::vec((0..8u8, 0..3usize, 1..4i64), 0..120),
+    ) {
+        let (mut source, mut target) = (Source::default(), Target::default());
+        source.write(None, 3);
+        let mut lanes = [0, 1].map(|_| Lane::new(SPEC, start, 0));
+        let expected = |source: &Source, end| {
+            let mut offsets: Vec<Offset> = source.committed.iter().copied().filter(|it| (start..end).contains(it)).collect();
+            offsets.sort_unstable();
+            offsets
+        };
+        for (kind, who, count) in steps {
+            let lane = &mut lanes[who % 2];
+            match kind {
+                0 => source.write(None, count),
+                1 => source.write(Some(who), count),
+                2 => source.end_transaction(who, count > 1),
+                3 | 4 => fetch(lane, &source, count as usize),
+                5 | 6 => target.serve(lane, count == 1),
+                _ => *lane = Lane::new(SPEC, start, 0),
+            }
+            prop_assert!(target.end <= source.stable());
+            prop_assert_eq!(&target.offsets, &expected(&source, target.end));
+        }
+        (0..3).for_each(|producer| source.end_transaction(producer, false));
+        for _ in 0..6 {
+            fetch(&mut lanes[0], &source, usize::MAX);
+            target.serve(&mut lanes[0], false);
+        }
+        prop_assert!(lanes[0].has_reached(source.end) && lanes[0].lag() == 0);
+        prop_assert_eq!((target.start, target.end, &target.offsets), (start, source.end, &expected(&source, source.end)));
+    }
+}
+
+#[test]
+fn a_source_without_the_last_batch_of_the_copy_fails_it() {
+    for (answer, lost_from) in
+        [((2, 8), None), ((2, 30), None), ((2, 5), Some(5)), ((1, 30), Some(7)), ((-1, -1), Some(0))]
+    {
+        let mut lane = Lane::new(SPEC, 0, 0);
+        lane.continue_at((0, 8), 2, 0);
+        assert_eq!(lane.epoch_to_verify(LEADER), Some(2));
+        assert!(lane.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
+        lane.verified(&id(), LEADER.1, answer);
+        let expected =
+            lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} on"));
+        assert_eq!(lane.failure.as_deref().and_then(|it| it.split(',').next()), expected.as_deref());
+    }
+}
+
+#[test]
+fn a_batch_of_an_old_format_names_its_offset() {
+    let mut source = Source::default();
+    source.write(None, 1);
+    let mut old = source.batches[0].to_vec();
+    old[16] = 1;
+    let mut lane = Lane::new(SPEC, 0, 0);
+    lane.continue_at((0, 0), -1, 0);
+    lane.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
+    assert!(lane.failure.is_some_and(|it| it.contains("before Kafka 0.11 at offset 0") && it.contains("--start")));
+}

@@ -1,0 +1,82 @@
+//! Converts the batches of a `read_committed` fetch to those of the copy.
+//!
+//! Markers and aborted batches become gaps. If the fetched batches end with a gap, a batch without records takes its last
+//! offset, so that both logs have the same end. Only headers change, except in a batch that begins before the position.
+
+use std::collections::HashSet;
+
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerId};
+use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, EndTxnMarker, batches};
+
+/// The largest size to which a batch may decompress, as in a broker.
+const DECOMPRESSED: usize = 256 << 20;
+
+/// The batches for the copy, and what they show of the source.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Plain {
+    pub(super) batches: Vec<u8>,
+    pub(super) records: u64,
+    /// The offset after the last batch.
+    pub(super) next: Offset,
+    /// The source's leader epoch of the last batch, if there is one.
+    pub(super) epoch: Option<LeaderEpoch>,
+    /// Whether the source lacks offsets that compaction may have removed.
+    pub(super) has_holes: bool,
+}
+
+/// Converts the whole batches in `fetched` that have offsets from `from` up to the last stable offset `stable`.
+///
+/// # Errors
+/// A batch is damaged, or has a format before Kafka 0.11.
+pub(super) fn convert(
+    fetched: &[u8],
+    mut aborted: Vec<(ProducerId, Offset)>,
+    (from, stable): (Offset, Offset),
+) -> Result<Plain, BatchError> {
+    aborted.sort_by_key(|(_, first)| *first);
+    let (mut aborted, mut aborting) = (aborted.into_iter().peekable(), HashSet::new());
+    let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next: from, ..Plain::default() };
+    let mut written_to = from;
+    for batch in batches(fetched) {
+        let batch = match batch {
+            Err(BatchError::Incomplete { .. }) => break,
+            batch => batch?,
+        };
+        if batch.next_offset() > stable {
+            break;
+        }
+        // The copy gets a new checksum, which must not hide damage.
+        batch.verify_crc()?;
+        while let Some((producer, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
+            aborting.insert(producer);
+        }
+        if EndTxnMarker::read(&batch)?.is_some_and(|marker| !marker.committed) {
+            aborting.remove(&batch.producer_id());
+        }
+        if batch.next_offset() <= plain.next {
+            continue;
+        }
+        plain.has_holes |= batch.base_offset() > plain.next || batch.record_count() <= batch.last_offset_delta();
+        let is_aborted = batch.is_transactional() && aborting.contains(&batch.producer_id());
+        if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
+            let cut = (batch.base_offset() < from).then(|| batch.starting_at(from, DECOMPRESSED)).transpose()?;
+            let kept = cut.as_deref().map_or(Ok(batch), Batch::parse)?;
+            kept.write_without_producer(&mut plain.batches);
+            plain.records += u64::from(kept.record_count().unsigned_abs());
+            written_to = batch.next_offset();
+        }
+        (plain.next, plain.epoch) = (batch.next_offset(), Some(batch.partition_leader_epoch()));
+    }
+    if let Some(epoch) = plain.epoch.filter(|_| written_to < plain.next) {
+        write_gap(plain.next, epoch, &mut plain.batches)?;
+    }
+    Ok(plain)
+}
+
+/// Appends a batch without records that moves the end of the copy to `end`.
+pub(super) fn write_gap(end: Offset, leader_epoch: LeaderEpoch, out: &mut Vec<u8>) -> Result<(), BatchError> {
+    let mut builder = BatchBuilder::new(BatchOptions { base_offset: end - 1, leader_epoch, ..BatchOptions::default() });
+    builder.append(-1, None, None, std::iter::empty());
+    Batch::parse(&Batch::parse(&builder.build()?)?.emptied())?.write_without_producer(out);
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! The requests of the copier. Each goes to one leader, has many partitions, and is attempted once.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
+use strandline_connection::{ClientError, Result};
+use strandline_network::fetch::FetchBatches;
+use strandline_network::offsets::{EARLIEST, LATEST, list_offsets};
+use strandline_network::{Network, Purpose};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use strandline_protocol::messages::offset_for_leader_epoch::{
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use strandline_protocol::messages::produce::{
+    MirrorAppend, PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
+use strandline_protocol::{ApiKey, ErrorCode};
+
+use super::CALL;
+use super::lane::Append;
+
+/// The first version of Fetch that identifies topics by id.
+const TOPIC_IDS: i16 = 13;
+/// The size of a fetch, and of one partition in it, in bytes.
+const FETCH_BYTES: i32 = 8 << 20;
+pub(super) const PARTITION_BYTES: i32 = 2 << 20;
+
+/// A partition in a request, with the state of its lane at that time.
+#[derive(Debug, Clone)]
+pub(super) struct Ticket {
+    pub(super) id: Arc<TopicPartition>,
+    /// The id of the topic in the cluster that gets the request.
+    pub(super) topic_id: Uuid,
+    pub(super) generation: u64,
+    /// The leader's epoch.
+    pub(super) leader_epoch: LeaderEpoch,
+    /// The lane's next offset.
+    pub(super) offset: Offset,
+}
+
+/// The answer for each partition, in the order of the request; `None` if the response lacks it.
+pub(super) type Answers<T> = Result<Vec<Option<T>>>;
+
+/// Returns the items of a request by topic.
+fn by_topic<T>(items: impl IntoIterator<Item = (Ticket, T)>) -> Vec<(Ticket, Vec<T>)> {
+    let mut topics: Vec<(Ticket, Vec<T>)> = Vec::new();
+    for (ticket, item) in items {
+        match topics.last_mut().filter(|(first, _)| first.id.topic == ticket.id.topic) {
+            Some((_, items)) => items.push(item),
+            None => topics.push((ticket, vec![item])),
+        }
+    }
+    topics
+}
+
+/// Appends to mirror partitions, and waits for their replicas.
+pub(super) async fn append(
+    target: &Network,
+    leader: NodeId,
+    tickets: &[Ticket],
+    appends: Vec<Append>,
+) -> Answers<PartitionProduceResponse> {
+    let data = |(ticket, append): (&Ticket, Append)| {
+        let mirror = MirrorAppend { is_set: true, expected_end: append.expected_end, log_start: append.log_start };
+        (
+            ticket.clone(),
+            PartitionProduceData { index: ticket.id.partition, records: Some(append.batches.into()), mirror },
+        )
+    };
+    let topic = |(first, partition_data): (Ticket, _)| TopicProduceData {
+        name: first.id.topic.as_str().into(),
+        topic_id: first.topic_id,
+        partition_data,
+    };
+    let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
+    let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL.as_millis() as i32, topic_data };
+    // Requests that wait have a connection of their own.
+    let response = target.connection_for(leader, Purpose::Fetch).await?.call(&request).await?;
+    let mut found = HashMap::new();
+    for topic in response.responses {
+        found.extend(topic.partition_responses.into_iter().map(|answer| ((topic.topic_id, answer.index), answer)));
+    }
+    Ok(tickets.iter().map(|ticket| found.remove(&(ticket.topic_id, ticket.id.partition))).collect())
+}
+
+/// Asks where a leader epoch ends in each partition.
+pub(super) async fn epoch_ends(
+    source: &Network,
+    leader: NodeId,
+    tickets: &[Ticket],
+    epochs: Vec<LeaderEpoch>,
+) -> Answers<EpochEndOffset> {
+    let partition = |(ticket, leader_epoch): (&Ticket, LeaderEpoch)| {
+        let (partition, current_leader_epoch) = (ticket.id.partition, ticket.leader_epoch);
+        (ticket.clone(), OffsetForLeaderPartition { partition, current_leader_epoch, leader_epoch })
+    };
+    let topic =
+        |(first, partitions): (Ticket, _)| OffsetForLeaderTopic { topic: first.id.topic.as_str().into(), partitions };
+    let topics = by_topic(tickets.iter().zip(epochs).map(partition)).into_iter().map(topic).collect();
+    let response = source.call(leader, &OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
+    let mut found = HashMap::new();
+    for topic in response.topics {
+        let named = |answer: EpochEndOffset| (TopicPartition::new(&*topic.topic, answer.partition), answer);
+        found.extend(topic.partitions.into_iter().map(named));
+    }
+    Ok(tickets.iter().map(|ticket| found.remove(&*ticket.id)).collect())
+}
+
+/// Fetches committed records. The broker waits for them up to `max_wait`.
+pub(super) async fn fetch(
+    source: &Network,
+    leader: NodeId,
+    tickets: &[Ticket],
+    max_wait: Duration,
+) -> Answers<PartitionData> {
+    let connection = source.connection_for(leader, Purpose::Fetch).await?;
+    let mut version = connection.version(ApiKey::Fetch)?;
+    if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
+        version = version.min(TOPIC_IDS - 1);
+    }
+    let partition = |ticket: &Ticket| {
+        let partition = FetchPartition {
+            partition: ticket.id.partition,
+            current_leader_epoch: ticket.leader_epoch,
+            fetch_offset: ticket.offset,
+            partition_max_bytes: PARTITION_BYTES,
+            ..FetchPartition::default()
+        };
+        (ticket.clone(), partition)
+    };
+    let topic = |(first, partitions): (Ticket, _)| FetchTopic {
+        topic: first.id.topic.as_str().into(),
+        topic_id: first.topic_id,
+        partitions,
+    };
+    let request = FetchRequest {
+        max_wait_ms: max_wait.as_millis() as i32,
+        min_bytes: 1,
+        max_bytes: FETCH_BYTES,
+        isolation_level: 1,
+        topics: by_topic(tickets.iter().map(partition)).into_iter().map(topic).collect(),
+        ..FetchRequest::default()
+    };
+    let response = connection.call_at(&request, version, source.config().request_timeout + max_wait).await?;
+    if response.error_code != ErrorCode::NONE {
+        return Err(ClientError::kafka(response.error_code, "Fetch"));
+    }
+    // A response names a topic either by its id or by its name.
+    let names: HashMap<Uuid, &str> = tickets.iter().map(|ticket| (ticket.topic_id, ticket.id.topic.as_str())).collect();
+    let (keys, partitions): (Vec<_>, Vec<_>) =
+        response.responses.into_iter().map(|topic| ((topic.topic, topic.topic_id), topic.partitions)).unzip();
+    let mut found = HashMap::with_capacity(tickets.len());
+    for ((name, id), partitions) in keys.iter().zip(partitions) {
+        let name = if version >= TOPIC_IDS { names.get(id).copied().unwrap_or_default() } else { &**name };
+        found.extend(partitions.into_iter().map(|answer| ((name, answer.partition_index), answer)));
+    }
+    Ok(tickets.iter().map(|ticket| found.remove(&(ticket.id.topic.as_str(), ticket.id.partition))).collect())
+}
+
+/// Returns the log start and the high watermark of each partition.
+pub(super) async fn ranges(source: &Network, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
+    let list = async |time| {
+        let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
+        list_offsets(source, &wanted, false, CALL).await
+    };
+    let (starts, ends) = (list(EARLIEST).await?, list(LATEST).await?);
+    Ok(tickets.iter().map(|ticket| Some((starts.get(&*ticket.id)?.offset, ends.get(&*ticket.id)?.offset))).collect())
+}
+
+/// Returns the last stable offset of a partition if it has no batch from the ticket's offset up to there.
+pub(super) async fn end_of_hole(source: &Arc<Network>, ticket: &Ticket) -> Result<Option<Offset>> {
+    let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
+    let fetch = FetchBatches { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
+    let fetched = fetch.fetch(source, CALL).await?;
+    Ok(fetched.batches.is_empty().then_some(fetched.end))
+}

@@ -1,0 +1,264 @@
+//! A run of a mirror: the copier, the survey of the topics and the rounds of the groups, side by side.
+//!
+//! A run fails only in its first survey. Later it waits out any outage of either cluster, and a topic that fails stops no other.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_config::mirror::STOPPED;
+use strandline_network::offsets::{EARLIEST, LATEST};
+
+use super::groups::Groups;
+use super::lane::Lane;
+use super::topics::{Changes, Surveyed, partitions_of};
+use super::{Mirror, MirrorError, State, Status};
+
+/// The pauses between two surveys, and between two rounds.
+const SURVEY: Duration = Duration::from_secs(2);
+const ROUND: Duration = Duration::from_secs(5);
+/// How often a wait looks at the lanes.
+pub(super) const POLL: Duration = Duration::from_millis(20);
+/// How long `status` waits for the leaders of all partitions.
+const STATUS: Duration = Duration::from_secs(30);
+
+/// What the parts of a run share.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    topics: BTreeMap<String, Surveyed>,
+    pub(super) lanes: BTreeMap<Arc<TopicPartition>, Lane>,
+    /// The starts that the user chose for partitions without a lane yet.
+    starts: HashMap<TopicPartition, Offset>,
+    /// The number of surveys so far.
+    surveys: u64,
+    pub(super) copied: u64,
+    /// Whether the schemas were copied up to the end that they had at the beginning.
+    pub(super) has_schemas: bool,
+    /// Whether a request has failed since the copier last refreshed the metadata of that cluster.
+    pub(super) doubts_source: bool,
+    pub(super) doubts_target: bool,
+    warnings: HashSet<String>,
+}
+
+impl Progress {
+    /// Returns the topics with a failed lane, each with the reason.
+    pub(super) fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.lanes.iter().filter_map(|(id, lane)| Some((id.topic.as_str(), lane.failure.as_deref()?)))
+    }
+
+    /// Gives each partition of a mirroring topic a lane, and removes the lanes of other topics.
+    fn follow(&mut self, topics: BTreeMap<String, Surveyed>) {
+        self.surveys += 1;
+        self.lanes.retain(|id, lane| match topics.get(&id.topic) {
+            Some(Surveyed { spec: Some(spec), .. }) => {
+                let is_same = (spec.source_id, spec.target_id) == (lane.spec.source_id, lane.spec.target_id);
+                lane.spec = *spec;
+                is_same
+            }
+            topic => topic.is_some_and(|topic| topic.state == State::Pending),
+        });
+        for (name, topic) in &topics {
+            let Some(spec) = topic.spec else { continue };
+            for id in partitions_of(name, topic.partitions) {
+                let start = self.starts.remove(&id).unwrap_or(0);
+                // A response for an earlier lane of this partition must not have the generation of this one.
+                self.lanes.entry(Arc::new(id)).or_insert_with(|| Lane::new(spec, start, self.surveys << 32));
+            }
+        }
+        self.topics = topics;
+    }
+}
+
+/// One run of a mirror.
+#[derive(Debug)]
+pub struct Run {
+    pub(super) mirror: Arc<Mirror>,
+    changes: Changes,
+    pub(super) progress: Mutex<Progress>,
+    /// Held during a survey, so that an older one cannot replace the result of a newer one.
+    surveying: tokio::sync::Mutex<()>,
+}
+
+impl Mirror {
+    /// Connects to both clusters, and creates the topics that the target lacks. No record is copied yet.
+    ///
+    /// # Errors
+    /// A cluster cannot be reached, or the target has no mirror topics.
+    pub fn begin(self: &Arc<Self>) -> BoxFuture<'_, Result<Run, MirrorError>> {
+        Box::pin(self.begin_with(Changes::All))
+    }
+
+    pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
+        self.target.network().any().await.map_err(MirrorError::Target)?;
+        self.source.network().any().await.map_err(MirrorError::Source)?;
+        let run = Run { mirror: self.clone(), changes, progress: Mutex::default(), surveying: Default::default() };
+        let (topics, created) = self.survey(&self.copies().await?, changes).await?;
+        let starts = self.starts(&created).await?;
+        run.progress.lock().starts = starts;
+        run.progress.lock().follow(topics);
+        if changes > Changes::None {
+            run.survey().await?;
+        }
+        Ok(run)
+    }
+
+    /// Returns the state and the lag of each topic, with the failures that a run would find. It changes nothing.
+    ///
+    /// # Errors
+    /// A cluster, or the leader of a partition, cannot be reached.
+    pub fn status(self: &Arc<Self>) -> BoxFuture<'_, Result<Status, MirrorError>> {
+        Box::pin(async move {
+            let run = self.begin_with(Changes::None).await?;
+            let unknown = || {
+                let (states, progress) = (run.status().topics, run.progress.lock());
+                let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
+                progress
+                    .lanes
+                    .iter()
+                    .find(|(id, lane)| lane.source.is_none() && is_mirroring(id))
+                    .map(|it| it.0.clone())
+            };
+            let deadline = self.clock().monotonic() + STATUS;
+            let waiting = async {
+                while let Some(id) = unknown() {
+                    if self.clock().monotonic() >= deadline {
+                        return Err(MirrorError::Clusters(format!(
+                            "a leader of {id} has not answered within {STATUS:?}"
+                        )));
+                    }
+                    self.clock().sleep(POLL).await;
+                }
+                Ok(())
+            };
+            tokio::select! {
+                never = run.copy(true) => match never {},
+                waited = waiting => waited?,
+            }
+            let mut status = run.status();
+            let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
+            let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
+            let starts = self.source_offsets(&pending, EARLIEST, false).await?;
+            for (id, end) in self.source_offsets(&pending, LATEST, false).await? {
+                status
+                    .topics
+                    .entry(id.topic.clone())
+                    .and_modify(|(_, lag)| *lag += end - starts.get(&id).unwrap_or(&0));
+            }
+            Ok(status)
+        })
+    }
+}
+
+impl Run {
+    /// Returns how far the run is, as of its last responses.
+    pub fn status(&self) -> Status {
+        let progress = self.progress.lock();
+        let states = progress.topics.iter().map(|(name, topic)| (name.clone(), (topic.state.clone(), 0)));
+        let mut topics: BTreeMap<String, (State, Offset)> = states.collect();
+        for (id, lane) in &progress.lanes {
+            if let Some((state, lag)) = topics.get_mut(&id.topic) {
+                *lag += lane.lag();
+                if let Some(failure) = &lane.failure {
+                    *state = State::Failed(failure.clone());
+                }
+            }
+        }
+        Status { topics, copied: progress.copied }
+    }
+
+    /// Copies until all topics are stopped. With `is_once` it ends after one complete round.
+    ///
+    /// # Errors
+    /// With `is_once`, the topics that have failed.
+    pub fn run(&self, is_once: bool) -> BoxFuture<'_, Result<(), MirrorError>> {
+        Box::pin(async move {
+            let rounds = async {
+                let mut groups = Groups::new();
+                loop {
+                    match self.round(&mut groups).await {
+                        Ok(()) if is_once => return self.status().check(),
+                        Ok(()) => self.mirror.clock().sleep(ROUND).await,
+                        Err(error) => self.wait_after(&error).await,
+                    }
+                }
+            };
+            tokio::select! {
+                never = self.copy(false) => match never {},
+                () = self.survey_until_stopped() => Ok(()),
+                checked = rounds => checked,
+            }
+        })
+    }
+
+    async fn wait_after(&self, error: &MirrorError) {
+        self.warn_once(format!("{error}; trying again"));
+        self.mirror.clock().sleep(SURVEY / 4).await;
+    }
+
+    async fn survey_until_stopped(&self) {
+        loop {
+            let topics = self.status().topics;
+            if !topics.is_empty() && topics.values().all(|(state, _)| *state == State::Stopped) {
+                return;
+            }
+            topics.values().filter_map(|(state, _)| state.failure()).for_each(|it| self.warn_once(it.to_owned()));
+            let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
+            self.mirror.clock().sleep(if is_pending { SURVEY / 10 } else { SURVEY }).await;
+            if let Err(error) = self.survey().await {
+                self.warn_once(format!("{error}; trying again"));
+            }
+        }
+    }
+
+    /// Surveys the topics for as long as it is awaited.
+    pub(super) async fn keep_surveying(&self) -> Infallible {
+        self.survey_until_stopped().await;
+        std::future::pending().await
+    }
+
+    /// Surveys the topics, and again if that has created some.
+    pub(super) async fn survey(&self) -> Result<(), MirrorError> {
+        let _turn = self.surveying.lock().await;
+        loop {
+            let copies = self.mirror.copies().await?;
+            {
+                // This needs no answer from the source, which may be lost.
+                let mut progress = self.progress.lock();
+                let mut topics = progress.topics.clone();
+                for name in copies.in_state(STOPPED) {
+                    topics.entry(name.clone()).and_modify(|topic| *topic = State::Stopped.into());
+                }
+                progress.follow(topics);
+            }
+            let (topics, created) = self.mirror.survey(&copies, self.changes).await?;
+            self.progress.lock().follow(topics);
+            if created.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the source's partitions of the topics that are copied, or are about to be.
+    pub(super) fn partitions(&self) -> Vec<TopicPartition> {
+        let (states, progress) = (self.status().topics, self.progress.lock());
+        let topics =
+            progress.topics.iter().filter(|(name, _)| states.get(*name).is_some_and(|it| it.0.failure().is_none()));
+        topics.flat_map(|(name, topic)| partitions_of(name, topic.partitions)).collect()
+    }
+
+    /// Logs a warning, unless this run has logged it before.
+    pub(super) fn warn_once(&self, sentence: String) {
+        let warnings = &mut self.progress.lock().warnings;
+        if warnings.len() >= 10_000 {
+            warnings.clear();
+        }
+        if !warnings.contains(&sentence) {
+            tracing::warn!("{sentence}");
+            warnings.insert(sentence);
+        }
+    }
+}
