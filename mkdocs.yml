@@ -41,6 +41,7 @@ nav:
           - tables.md
           - incremental.md
           - asyncio.md
+          - web-service.md
           - queues.md
           - transactions.md
           - schemas.md
@@ -53,11 +54,13 @@ nav:
           - big-data.md
       - Test:
           - testing.md
+          - existing-tests.md
           - forks.md
           - faults.md
           - crash-points.md
           - replay.md
       - Move here:
+          - move.md
           - replace-container.md
           - other-clients.md
       - Operate:
@@ -70,6 +73,7 @@ nav:
           - authorization.md
           - backup.md
           - backup-cluster.md
+          - second-site.md
           - tiered-storage.md
           - monitoring.md
           - console.md
@@ -101,6 +105,7 @@ nav:
           - reference/faults.md
           - reference/crash-points.md
           - reference/snapshots.md
+          - reference/mirror.md
           - reference/clusters.md
           - reference/recovery.md
           - security.md
@@ -139,6 +144,8 @@ nav:
           - LivePipeline: reference/python/live-pipeline.md
           - Message: reference/python/message.md
           - Metrics: reference/python/metrics.md
+          - Mirror: reference/python/mirror.md
+          - MirrorStatus: reference/python/mirror-status.md
           - Network: reference/python/network.md
           - Pipeline: reference/python/pipeline.md
           - PipelineStatus: reference/python/pipeline-status.md

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    """Wait until a condition holds, for a minute at most."""
-    deadline, pause = time.monotonic() + 60, threading.Event()
+def until(what: str, condition: Callable[[], object], seconds: float = 60) -> None:
+    """Wait until a condition holds, for `seconds` at most."""
+    deadline, pause = time.monotonic() + seconds, threading.Event()
     while not condition():
-        assert time.monotonic() < deadline, f"waited 60 s until {what}"
+        assert time.monotonic() < deadline, f"waited {seconds} s until {what}"
         pause.wait(0.02)
 
 

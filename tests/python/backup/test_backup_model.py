@@ -1,4 +1,4 @@
-"""Clusters go through random steps, with forks, snapshots, restores and failures, and must agree with a plain model.
+"""Clusters go through random forks, snapshots, restores, mirrors and failures, and must agree with a plain model.
 
 After each step every reader has the model's records, or the product has named the difference.
 A failure prints its steps.
@@ -275,13 +275,27 @@ class Steps(World):
         orders.committed = {}
         self.add(cluster, {"orders": orders})
 
+    def mirror(self, life: Life) -> None:
+        """Move to another cluster, while a transaction is open, and the mirror and both brokers are killed."""
+        with sl.Cluster(schema_registry=True, offsets_topic_num_partitions=2) as new:
+            mirror = new.mirror(life.cluster)
+            with mirror.start(), self.open_transaction(life):
+                new.brokers[0].kill()
+                new.brokers[0].start()
+            with mirror.start():
+                self.kill(life)
+            mirror.promote(timeout=120)
+            assert not (differences := new.diff(life.cluster)), differences
+            for name, topic in life.topics.items():
+                self.check_records(name, scanned(new, name), topic)
+
     def play(self, steps: int) -> None:
         # Each step is taken before any is taken again.
         kinds = [
             *(self.produce, self.transact, self.commit, self.accept, self.process, self.tier, self.wait_a_month),
             *(self.delete_records, self.configure, self.recreate, self.kill, self.lose_store, self.fork),
             *(self.snapshot, self.snapshot, self.snapshot_meanwhile, self.snapshot_with_few_permissions),
-            *(self.restore, self.restore_as_of, self.restore_as_of, self.restore_from_store),
+            *(self.restore, self.restore_as_of, self.restore_as_of, self.restore_from_store, self.mirror),
         ]
         order = itertools.chain.from_iterable(self.chance.sample(kinds, len(kinds)) for _ in itertools.count())
         first = self.add(sl.Cluster(self.path(), **self.settings), {})

@@ -39,7 +39,7 @@ class Ports:
         first = free_port()
         while (second := free_port()) != first + 1:
             first = second
-        others = {port: free_port() for port in (8080, 8081, 8181, 9308, 9644)}
+        others = {port: free_port() for port in (8080, 8081, 8181, 9192, 9308, 9644)}
         self.free = {str(port): str(free) for port, free in {9092: first, 9093: second, **others}.items()}
 
     def replace(self, text: str) -> str:
@@ -76,13 +76,17 @@ class Terminals:
         """Run a command, and return what it prints. Of a server, return the first line."""
         if "strandline" in command and not re.search(WITHOUT_BOOTSTRAP, f"{command} "):
             command += " -b 127.0.0.1:9092"
-        if "strandline serve" in command and not re.search(r"\.properties|--from-env", command):
+        if "strandline serve -- " in command:
+            command = command.replace(" -- ", " --listen 127.0.0.1:9092 -- ", 1)
+        elif "strandline serve" in command and not re.search(r"\.properties|--from-env|--listen 127", command):
             command += " --listen 127.0.0.1:9092"
         if "strandline init" in command:
             command += " --port 9092"
         command = self.ports.replace(command).replace("strandline run ", self.python_command)
-        if server := re.search(r"strandline (serve|console)", command):
-            return self.start(server[1], command)
+        if " -- " not in command and (server := re.search(r"strandline (serve|console)", command)):
+            return self.start("second" if f":{self.ports.free['9192']}" in command else server[1], command)
+        if "strandline mirror run" in command and "--until" not in command:
+            return self.start("mirror", f"{command} 2>&1")
         ran = subprocess.run(
             ["bash", "-o", "pipefail", "-c", command],
             cwd=self.folder,
@@ -118,8 +122,8 @@ def terminals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Termi
     monkeypatch.chdir(tmp_path)
     terminals = Terminals(tmp_path, Ports())
     yield terminals
-    terminals.stop("console")
-    terminals.stop("serve")
+    for kind in reversed([*terminals.servers]):
+        terminals.stop(kind)
 
 
 def run_tests(code: str) -> tuple[str, list[str]]:

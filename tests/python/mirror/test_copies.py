@@ -1,0 +1,229 @@
+"""A copy has the committed records of its source at the same offsets, or it fails before it would be wrong."""
+
+import shutil
+import struct
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support.backups import TIERED, run, settings, tier
+from support.waiting import until
+
+from .helpers import assert_equal, failure, ranges, send, values
+
+
+def test_markers_and_aborted_records_become_gaps(old: sl.Cluster, new: sl.Cluster) -> None:
+    send(old, "orders", "a")
+    with old.producer(transactional_id="one") as one, old.producer(transactional_id="two") as two:
+        with one.transaction() as aborted:
+            one.send("orders", "never").result()
+            with two.transaction():
+                two.send("orders", "b", key="k", headers={"h": "v"}).result()
+                one.send("orders", "never").result()
+            with new.mirror(old).start() as live:
+                until("the copy stands before the open transaction", lambda: live.status().lag == 4)
+            assert values(new, "orders") == [(0, b"a")]
+            aborted.abort()
+        with two.transaction():
+            two.send("orders", "c")
+    assert new.mirror(old).run(until="latest").written == 2
+    assert values(new, "orders") == [(0, b"a"), (2, b"b"), (6, b"c")]
+    assert new.topic("orders").record_count == new.topic("orders").scan().count() == 3
+    assert_equal(new, old)
+
+
+@pytest.mark.filterwarnings("ignore:a record for topic orders has a timestamp")
+def test_a_copy_that_begins_inside_an_aborted_transaction_leaves_it_out(old: sl.Cluster, new: sl.Cluster) -> None:
+    with old.producer(transactional_id="one") as producer, producer.transaction() as transaction:
+        for time in (1000, 2000):
+            producer.send("orders", "never", timestamp=time * 10**9 // 2000).result()
+        transaction.abort()
+    send(old, "orders", "a")
+    old.admin().delete_records({("orders", 0): 1})
+    new.mirror(old).run(until="latest")
+    assert (values(new, "orders"), ranges(new, "orders")) == ([(3, b"a")], ([1], [4]))
+
+
+def test_limits_and_timestamps_of_the_target_do_not_apply(new: sl.Cluster) -> None:
+    with sl.Cluster(log_retention_ms=-1) as old:
+        old.create_topic("large", max_message_bytes=3 << 20)
+        old.create_topic("stamped", message_timestamp_type="LogAppendTime")
+        send(old, "large", [bytes(2 << 20)], timestamp=1)
+        send(old, "stamped", "ab")
+        old.admin().alter_configs(topic="large", set={"max.message.bytes": 1000})
+        new.mirror(old).run(until="latest")
+        assert_equal(new, old)
+        assert new.topic("large").configs()["retention.ms"].value == "-1"
+
+
+def test_topics_partitions_configs_and_the_log_start_follow(old: sl.Cluster, new: sl.Cluster) -> None:
+    send(old, "orders", "abc")
+    with new.mirror(old, config={"retention.bytes": 10**9}).start():
+        old.admin().create_partitions("orders", 2)
+        old.admin().alter_configs(topic="orders", set={"retention.ms": 12_345_678})
+        old.admin().delete_records({("orders", 0): 2})
+        send(old, "later", "a")
+        expected = [["config", "later", "retention.bytes"], ["config", "orders", "retention.bytes"]]
+        until("all follows", lambda: new.diff(old).to_pandas()[["what", "topic", "name"]].values.tolist() == expected)
+        until("the start follows", lambda: ranges(new, "orders") == ([2, 0], [3, 0]))
+    new.mirror(old).promote()
+    assert new.topic("orders").configs()["retention.bytes"].value == str(10**9), "a promotion keeps what was overridden"
+
+
+def test_start_applies_to_the_topics_that_a_run_creates(old: sl.Cluster, new: sl.Cluster) -> None:
+    day = 4 * 10**11
+    old.create_topic("orders", retention_ms=-1)
+    with old.producer(linger_ms=1000, compression_type="zstd") as producer:
+        for number in range(4):
+            producer.send("orders", str(number), timestamp=day + number)
+    send(old, "clicks", "ab")
+    new.mirror(old, topics="orders", start=day + 2).run(until="latest")
+    new.mirror(old, start="latest").run(until="latest")
+    send(old, "clicks", "c")
+    new.mirror(old, start="latest").run(until="latest")
+    assert (values(new, "orders"), values(new, "clicks")) == ([(2, b"2"), (3, b"3")], [(2, b"c")])
+
+
+def moved_to(data: Path, offset: int) -> None:
+    """Give the only batch of `orders` in a stopped broker another base offset, which its CRC leaves out."""
+    folder = data / "orders-0"
+    batch = (folder / f"{0:020}.log").read_bytes()
+    for file in folder.glob("0*"):
+        file.unlink()
+    (folder / "leader-epoch-checkpoint").unlink()
+    (folder / f"{offset:020}.log").write_bytes(struct.pack(">q", offset) + batch[8:])
+
+
+def test_all_replicas_begin_at_the_sources_start_inside_a_batch(tmp_path: Path) -> None:
+    start = 3_000_000_001
+    with sl.Cluster(tmp_path / "old") as old, old.producer(enable_idempotence=False, linger_ms=1000) as producer:
+        for item in "abc":
+            producer.send("orders", item)
+    moved_to(tmp_path / "old", start - 1)
+    with sl.Cluster(tmp_path / "old") as old, sl.Cluster(brokers=3, default_replication_factor=3) as new:
+        old.admin().delete_records({("orders", 0): start})
+        new.mirror(old).run(until="latest")
+        # Records are deleted on a quiet source, and then each replica of the copy leads.
+        old.admin().delete_records({("orders", 0): start + 1})
+        with new.mirror(old).start():
+            for _ in range(2):
+                until("the start is the same", lambda: ranges(new, "orders") == ([start + 1], [start + 2]))
+                new.wait_in_sync("orders")
+                (leader := new.brokers[new.wait_leader("orders")]).kill()
+                new.wait_leader("orders", not_in={leader.id})
+                leader.start()
+            until("the start is the same", lambda: ranges(new, "orders") == ([start + 1], [start + 2]))
+        assert_equal(new, old)
+        new.snapshot(tmp_path / "copy")
+    run("verify", tmp_path / "copy")
+
+
+def test_a_tiered_copy_continues_at_a_start_that_has_passed_its_end(
+    old: sl.Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with sl.Cluster(**settings(tmp_path)) as new:
+        mirror = new.mirror(old, config=TIERED)
+        send(old, "orders", "ab")
+        mirror.run(until="latest")
+        tier(new)
+        send(old, "orders", "cde")
+        old.admin().delete_records({("orders", 0): 4})
+        mirror.run(until="latest")
+        until("it warns", lambda: "has deleted orders-0 from offset 2 to 4" in caplog.text)
+        tier(new)
+        assert new.topic("orders").remote_size
+        new.brokers[0].kill()
+        new.brokers[0].start()
+        assert (values(new, "orders"), ranges(new, "orders")) == ([(4, b"e")], ([4], [5]))
+
+
+def test_a_topic_that_is_not_the_copys_source_fails_and_others_go_on(old: sl.Cluster, new: sl.Cluster) -> None:
+    mirror = new.mirror(old)
+    send(old, "orders", "a")
+    mirror.run(until="latest")
+    old.topic("orders").delete()
+    assert "was deleted on the source: delete the topic here" in failure(mirror, "orders")
+    send(old, "orders", "xyz")
+    send(old, "clicks", "a")
+    assert "was created again on the source" in failure(mirror, "orders")
+    assert (values(new, "orders"), values(new, "clicks")) == ([(0, b"a")], [(0, b"a")])
+    with pytest.raises(sl.MirrorError, match="created again"):
+        mirror.promote()
+    with old.fork() as other:
+        assert "is a mirror of cluster" in failure(new.mirror(other, topics="clicks"), "clicks")
+    new.topic("orders").delete()
+    new.create_topic("orders")
+    assert "exists here and is not a mirror topic" in failure(mirror, "orders")
+    assert "does not exist on the source" in failure(new.mirror(old, topics="typo"), "typo")
+    new.topic("orders").delete()
+    mirror.run(until="latest")
+    assert_equal(new, old)
+
+
+def test_a_single_broker_that_has_lost_its_tail_fails_the_copy(new: sl.Cluster, tmp_path: Path) -> None:
+    segment = tmp_path / "orders-0" / f"{0:020}.log"
+    with sl.Cluster(tmp_path) as old:
+        send(old, "orders", "ab")
+        size = segment.stat().st_size
+        send(old, "orders", "cd")
+        new.mirror(old).run(until="latest")
+        old.brokers[0].kill()
+        shutil.copy(segment, shorter := tmp_path / "shorter")
+        shorter.write_bytes(shorter.read_bytes()[:size])
+        shorter.replace(segment)
+        old.brokers[0].start()
+        send(old, "orders", "wxyz")
+        assert "has lost the records of orders-0 from offset 2 on" in failure(new.mirror(old), "orders")
+    assert [value for _, value in values(new, "orders")] == [b"a", b"b", b"c", b"d"]
+
+
+def test_an_unclean_election_fails_the_copy_although_the_source_has_grown(new: sl.Cluster) -> None:
+    with sl.Cluster(brokers=3, offsets_topic_num_partitions=1) as old:
+        old.create_topic("orders", replication_factor=2, unclean_leader_election_enable=True)
+        [[partition]] = [topic.partitions for topic in old.admin().describe_topics("orders")]
+        leader, follower = (old.brokers[node] for node in partition.replicas)
+        send(old, "orders", "ab")
+        follower.stop()
+        send(old, "orders", "cd")
+        new.mirror(old, groups=False).run(until="latest")
+        leader.stop()
+        follower.start()
+        old.wait_leader("orders", not_in={leader.id})
+        send(old, "orders", "wxyz")
+        assert "from offset 2 on, which the copy has" in failure(new.mirror(old, groups=False), "orders")
+
+
+@pytest.mark.parametrize("days", [0.1, 3])
+def test_a_compacted_copy_fails_if_it_may_have_missed_tombstones(days: float) -> None:
+    with sl.Cluster(clock="manual") as old, sl.Cluster(clock="manual") as new:
+        old.create_topic("prices", cleanup_policy="compact", segment_ms=1000, min_cleanable_dirty_ratio=0.01)
+        send(old, "prices", ["2.50"], key="tea")
+        new.mirror(old).run(until="latest")
+        for key, value in [("tea", None), ("cake", "1"), ("cake", "2"), ("cake", "3")]:
+            send(old, "prices", [value], key=key)
+            for cluster in (old, new):
+                cluster.clock.advance(days * 86_400 / 4)
+        assert len(values(old, "prices")) < 4
+        if days > 1:
+            assert "longer ago than delete.retention.ms" in failure(new.mirror(old), "prices")
+            assert values(new, "prices") == [(0, b"2.50")]
+        else:
+            new.mirror(old).run(until="latest")
+            assert values(new, "prices")[-2:] == values(old, "prices")[-2:]
+
+
+def test_a_thousand_idle_partitions_have_one_fetch_at_a_time(old: sl.Cluster, new: sl.Cluster) -> None:
+    old.create_topic("orders", 1000)
+    with new.mirror(old, groups=False).start() as live:
+        send(old, "orders", "a", partition=999)
+        until("it is copied", lambda: live.status().written == 1)
+        old.brokers[0].record_requests()
+
+        def fetches() -> list[sl.Request]:
+            return [request for request in old.brokers[0].requests() if request.api == "Fetch"]
+
+        until("there were three fetches", lambda: len({it.number for it in fetches()}) >= 3)
+        seen = fetches()
+        assert len({request.connection for request in seen}) == 1
+        assert sum(it.number == seen[-1].number for it in seen) == 1000

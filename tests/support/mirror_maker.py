@@ -1,0 +1,35 @@
+"""Runs MirrorMaker 2 with the settings that the guide gives for the way back."""
+
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from .brokers import SHORT_JVM, java_command, properties
+from .manual import DOCS, blocks
+
+# Its own topics would otherwise need three brokers.
+_OWN_TOPICS = "checkpoints.topic", "heartbeats.topic", "offset-syncs.topic", "offset.storage", "status.storage"
+_ONE_REPLICA = {f"{topic}.replication.factor": "1" for topic in (*_OWN_TOPICS, "config.storage")}
+
+
+@contextmanager
+def mirror_maker(
+    folder: Path, source: str, target: str, topics: str, jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM)
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Copy the topics that match a pattern during a block."""
+    [guide] = [block.text for block in blocks(DOCS / "move.md") if block.title == "back.properties"]
+    own = {"here.bootstrap.servers": source, "kafka.bootstrap.servers": target, "here->kafka.topics": topics}
+    (file := folder / "back.properties").write_text(
+        guide + properties(own | _ONE_REPLICA | {"replication.factor": "1"})
+    )
+    log = folder / "mirror-maker.log"
+    command = [*java_command("org.apache.kafka.connect.mirror.MirrorMaker", jvm=jvm, log=log), str(file)]
+    with (
+        log.with_suffix(".out").open("ab") as output,
+        subprocess.Popen(command, stdout=output, stderr=output) as process,
+    ):
+        try:
+            yield process
+        finally:
+            process.kill()
