@@ -76,7 +76,7 @@ test-portable: ## run the tests of the log and the store with the file operation
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
 
 test-peers: TIMEOUT := 900
-test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos or an S3 server
+test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos, PostgreSQL or an S3 server
 	$(call pytest,peer and not long)
 
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
@@ -137,7 +137,7 @@ corpus: ## write the seeds of the fuzz targets again
 	STRANDLINE_CORPUS=write cargo test $(LOCKED) $(ALL) --test it fuzz_corpus
 
 notebooks: $(INSTALLED) $(VENV)/.notebooks ## run the notebooks, and store the output of their cells
-	$(BIN)/python tests/python/write_notebooks.py
+	PYTHONPATH=tests $(BIN)/python tests/python/write_notebooks.py
 
 pictures: $(TOOLS) $(INSTALLED) ## take the pictures of the console in docs/pictures, with Chromium
 	PYTHONPATH=tests $(BIN)/python tests/python/write_pictures.py

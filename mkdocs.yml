@@ -49,6 +49,8 @@ nav:
           - pipelines.md
           - joins.md
           - pipeline-service.md
+          - postgres-capture.md
+          - postgres-sink.md
           - iceberg.md
           - big-data.md
       - Test:
@@ -95,6 +97,7 @@ nav:
           - reference/clients.md
           - reference/queues.md
           - reference/pipelines.md
+          - reference/postgres.md
           - reference/schemas.md
           - reference/iceberg.md
           - reference/pytest.md
@@ -137,6 +140,8 @@ nav:
           - Group: reference/python/group.md
           - Job: reference/python/job.md
           - LivePipeline: reference/python/live-pipeline.md
+          - Capture: reference/python/capture.md
+          - Sink: reference/python/sink.md
           - Message: reference/python/message.md
           - Metrics: reference/python/metrics.md
           - Network: reference/python/network.md

@@ -66,7 +66,7 @@ peers() {
 }
 
 system() {
-  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver) missing=()
+  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql) missing=()
   has java || packages+=(default-jdk-headless)
   has mvn || packages+=(maven)
   [ "${1:-}" != wine ] || packages+=(wine wine64 gcc-mingw-w64-x86-64-win32)

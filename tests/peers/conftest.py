@@ -12,6 +12,8 @@ import pytest
 
 from support import ROOT
 from support.brokers import Broker, Missing, start_kafka, start_strandline
+from support.postgres import Postgres
+from support.postgres import postgres as run_postgres
 from support.realm import Realm, start_realm
 from support.seaweed import Seaweed, seaweed
 from support.secure import Keys, SecureBroker, make_keys, start_secure
@@ -23,8 +25,8 @@ for _client in ("kafka", "aiokafka"):
     logging.getLogger(_client).setLevel(logging.CRITICAL)
 
 
-# The fixtures that need Java, kcat, Go, Kerberos or an S3 server.
-PEERS = {"tools", "kafka", "three", "keys", "any_realm", "s3", "franz_go"}
+# The fixtures that need Java, kcat, Go, Kerberos, PostgreSQL or an S3 server.
+PEERS = {"tools", "kafka", "three", "keys", "any_realm", "s3", "franz_go", "postgres"}
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -87,6 +89,13 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 def s3(folder: Path) -> Iterator[Seaweed]:
     """A running S3 store with an Iceberg catalog."""
     with seaweed(folder / "seaweed") as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def postgres() -> Iterator[Postgres]:
+    """A running PostgreSQL server."""
+    with run_postgres() as server:
         yield server
 
 

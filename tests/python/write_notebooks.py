@@ -13,6 +13,8 @@ from typing import Any
 import nbformat
 from nbclient import NotebookClient
 
+from support.postgres import for_examples
+
 NOTEBOOKS = Path(__file__).parents[2] / "notebooks"
 
 
@@ -28,7 +30,7 @@ def cleaned(output: dict[str, Any]) -> dict[str, Any]:
 def write(path: Path) -> None:
     """Run a notebook in an empty folder, and store it with its output."""
     book = nbformat.read(path, as_version=4)
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, for_examples(path.read_text()):
         client = NotebookClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": folder}})
         client.execute()
     book = json.loads(nbformat.writes(book))

@@ -12,7 +12,7 @@ import pytest
 #: The programs that `make test` must not need. `unshare` needs root or user namespaces.
 PROGRAMS = {
     *("java", "javac", "keytool", "mvn", "kcat", "go", "franz-go", "chromium", "chromedriver"),
-    *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "unshare"),
+    *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "pg_ctl", "unshare"),
 }
 #: A test that is skipped with these words in its reason does not fail in CI, because no installation would help.
 NOT_PERMITTED = "this user is not permitted"

@@ -23,6 +23,7 @@ import pytest
 
 from support.brokers import free_port, read_line, strandline_binary, tail
 from support.manual import DOCS, PAGES, blocks, name_of, part
+from support.postgres import for_examples
 
 # These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
 PROGRAMS_ELSEWHERE = {"crash-points"}
@@ -140,7 +141,8 @@ def cases() -> Iterator[object]:
     """Return the pages with examples."""
     for page in PAGES:
         if name_of(page) not in PROGRAMS_ELSEWHERE and (program(page) or commands(page)):
-            yield pytest.param(page, id=name_of(page), marks=[pytest.mark.peer] if peers(page) else [])
+            is_peer = peers(page) or "import psycopg" in program(page)
+            yield pytest.param(page, id=name_of(page), marks=[pytest.mark.peer] if is_peer else [])
 
 
 @pytest.mark.filterwarnings("ignore:(read|open)_text is deprecated")  # kafka-python uses them
@@ -163,7 +165,8 @@ def test_the_examples_of_a_page_print_what_it_shows(
     else:
         # In this process, the libraries are imported once for all pages.
         variables = {"__name__": "__main__"}
-        exec(compile(code, page.name, "exec"), variables)
+        with for_examples(code):
+            exec(compile(code, page.name, "exec"), variables)
         variables.clear()
         printed = capsys.readouterr().out
     assert printed == "".join(text for text in shown if not text.startswith("PASSED"))

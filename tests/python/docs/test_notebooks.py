@@ -18,6 +18,7 @@ from kafka.partitioner import murmur2
 
 from strandline import demo
 from support import ROOT
+from support.postgres import for_examples
 
 NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 RUNNER = Path(__file__).with_name("notebook.py")
@@ -113,9 +114,15 @@ def of_pipeline() -> list[object]:
     return [flights.height, first, first, "Pipeline 'delays': COUNTS", (days.height, flights.height, 0)]
 
 
+def of_postgres() -> list[object]:
+    before, after = [(1, "Ada", 120), (2, "Grace", 36)], [(1, "Ada", 120), (2, "Grace", 60)]
+    return ["Capture 'shop': COUNTS", "Sink 'invoices': COUNTS", before, after, ("u", 30, 50), []]
+
+
 # The output of every cell that has one, because a notebook can run and still show wrong results.
 SHOWN = {"tour": of_tour, "replace_your_kafka_container": of_tests, "explore_a_data_dir": of_data_dir}
 SHOWN["pipeline"] = of_pipeline
+SHOWN["postgres"] = of_postgres
 
 
 @functools.cache
@@ -127,7 +134,7 @@ def comparable(outputs: list[str]) -> list[str]:
     """Return the outputs without pictures, and without sizes on disk, which depend on how records were batched."""
     texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
     # The counts of a running pipeline depend on when it is shown.
-    texts = [re.sub(r"^(Pipeline '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
+    texts = [re.sub(r"^((?:Pipeline|Sink|Capture) '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
     return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
 
@@ -135,19 +142,22 @@ def test_all_notebooks_are_known() -> None:
     assert {path.stem for path in NOTEBOOKS} == SHOWN.keys()
 
 
-@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", [pytest.param(it, id=it.stem, marks=[pytest.mark.peer] * (it.stem == "postgres")) for it in NOTEBOOKS]
+)
 def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path) -> None:
-    # A kernel makes programs print colours.
-    environment = {**os.environ, "FORCE_COLOR": "1", "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
-    done = subprocess.run(
-        [sys.executable, RUNNER, path],
-        capture_output=True,
-        text=True,
-        timeout=280,
-        check=False,
-        cwd=tmp_path,
-        env=environment,
-    )
+    with for_examples(path.read_text()):
+        # A kernel makes programs print colours.
+        environment = {**os.environ, "FORCE_COLOR": "1", "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
+        done = subprocess.run(
+            [sys.executable, RUNNER, path],
+            capture_output=True,
+            text=True,
+            timeout=280,
+            check=False,
+            cwd=tmp_path,
+            env=environment,
+        )
     assert done.returncode == 0, done.stdout + done.stderr
     cells = [json.loads(line) for line in done.stdout.splitlines()]
     book = json.loads(path.read_text())

@@ -1,0 +1,157 @@
+"""What a sink and a capture cost, beside the sinks of Quix Streams and dlt. Prints a table.
+
+postgres.py [--rows COUNT] [--runs COUNT] [--peers PYTHON] [--only-cpu] [--write]
+
+PYTHON is the interpreter of an environment with `quixstreams[postgresql]`, `dlt[postgres]`, pyarrow and this package.
+`--only-cpu` leaves out the runs with ten times the rows. The changes of a capture are one transaction, so with 500,000
+rows the larger run has a transaction of five million.
+
+Rows have six columns. Each job runs in a process of its own, and the CPU time of a run with 1,000 rows is subtracted.
+"""
+
+import argparse
+import itertools
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+FEW = 1_000
+COLUMNS = "id bigint, at timestamptz, name text, kind text, amount double precision, n integer"
+VALUES = "i, to_timestamp(1700000000 + i), 'u' || i % 1000, 'view', i % 10000 / 100.0, i % 7"
+JOBS = {
+    "sink": "sink, new rows",
+    "quix": "Quix Streams, new rows",
+    "dlt": "dlt on a scan, new rows",
+    "upsert": "sink with `key`",
+    "snapshot": "capture, snapshot",
+    "changes": "capture, one transaction of inserts",
+}
+
+
+def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
+    """Run a sink or a capture to the end of its input."""
+    import strandline as sl
+
+    client = sl.connect(bootstrap)
+    if job in ("sink", "upsert"):
+        made = sl.Sink(client, name, f"rows-{count}", url, table=name, key="id" if job == "upsert" else None)
+    else:
+        made = sl.Capture(client, name, url, tables=[name])
+    assert made.run(until="latest").written == count
+
+
+def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
+    """Write the same records with the PostgreSQL sink of Quix Streams."""
+    from urllib.parse import urlsplit
+
+    from quixstreams import Application
+    from quixstreams.sinks.community.postgresql import PostgreSQLSink
+
+    to = urlsplit(url)
+    with tempfile.TemporaryDirectory() as state:
+        app = Application(
+            bootstrap, consumer_group=name, state_dir=state, auto_offset_reset="earliest", loglevel="ERROR"
+        )
+        options = {"include_metadata": False, "schema_auto_update": False}
+        sink = PostgreSQLSink(to.hostname, to.port, to.path[1:], to.username, to.password, name, **options)
+        app.dataframe(app.topic(f"rows-{count}")).sink(sink)
+        app.run(count=count)
+
+
+def dlt(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
+    """Write the batches of a scan with dlt, as CSV, which is its fastest way."""
+    os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
+    import dlt
+
+    import strandline as sl
+
+    columns = [column.split()[0] for column in COLUMNS.split(", ")]
+    batches = sl.connect(bootstrap).topic(f"rows-{count}").scan(value_format="json", columns=columns).to_batches()
+    with tempfile.TemporaryDirectory() as folder:
+        pipeline = dlt.pipeline(name, folder, destination=dlt.destinations.postgres(url), dataset_name=name)
+        pipeline.run(batches, table_name=name, loader_file_format="csv")
+
+
+def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
+    """Create a topic of rows. This has a process of its own, because a child's memory begins at its parent's."""
+    import polars as pl
+
+    import strandline as sl
+
+    with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
+        client.create_topic(f"rows-{count}", partitions=4)
+        for first in range(0, count, 1_000_000):
+            i = pl.int_range(first, min(count, first + 1_000_000))
+            at, name = pl.from_epoch(1_700_000_000 + i), pl.format("u{}", i % 1000)
+            rows = pl.select(id=i, at=at, name=name, kind=pl.lit("view"), amount=i % 10_000 / 100, n=i % 7)
+            producer.send_table(f"rows-{count}", rows, key="id", keep_key=True)
+
+
+def cost(python: str, *arguments: object) -> tuple[float, float]:
+    """Return the CPU seconds and the largest memory in MB of a job's process."""
+    process = subprocess.Popen([python, __file__, "--job", *map(str, arguments)])
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    assert process.returncode == 0, arguments
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
+
+
+def main(count: int, runs: int, peers: str | None, only_cpu: bool, write: bool) -> None:
+    """Print the table."""
+    sys.path.append(str(Path(__file__).parents[1]))
+    from report import cell, publish, table
+
+    import strandline as sl
+    from support.postgres import postgres
+
+    with sl.Cluster(isolation="process") as cluster, postgres() as server:
+        db, numbers, bootstrap = server.database(), itertools.count(), cluster.bootstrap_servers
+        for rows in {FEW, count} if only_cpu else {FEW, count, 10 * count}:
+            cost(sys.executable, "fill", bootstrap, "-", "-", rows)
+
+        def run(job: str, rows: int) -> tuple[float, float]:
+            name, is_capture = f"t{next(numbers)}", job in ("snapshot", "changes")
+            db.table(name, COLUMNS + ", PRIMARY KEY (id)" * (is_capture or job == "upsert"))
+            if job == "changes":
+                cost(sys.executable, job, bootstrap, db.url, name, 0)
+            if is_capture:
+                db(f"INSERT INTO {name} SELECT {VALUES} FROM generate_series(1, {rows}) i")
+            found = cost(str(peers) if job in ("quix", "dlt") else sys.executable, job, bootstrap, db.url, name, rows)
+            assert db(f"SELECT count(*) FROM {f'{name}.' * (job == 'dlt')}{name}") == [(rows,)]
+            if is_capture:
+                db(f"SELECT pg_drop_replication_slot('{name}')")
+                cluster.admin().delete_topics([f"{name}.public.{name}"])
+            db(f"DROP TABLE {name}")
+            return found
+
+        lines = []
+        for job, title in JOBS.items():
+            is_peer = job in ("quix", "dlt")
+            if peers or not is_peer:
+                # The first run of a program compiles its modules.
+                start = min(run(job, FEW)[0] for _ in range(2))
+                cpu, memory = zip(*(run(job, count) for _ in range(runs)), strict=True)
+                larger = [] if only_cpu or is_peer else [run(job, 10 * count)[1]]
+                lines.append(
+                    [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
+                )
+                print(*lines[-1], sep=" | ", file=sys.stderr)
+    heads = [f"{count:,} rows", "CPU s a million rows", "memory, MB", "with ten times the rows"]
+    publish("postgres", table(heads, lines), write=write)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", type=int, default=500_000)
+    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--peers")
+    parser.add_argument("--only-cpu", action="store_true")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
+    given = parser.parse_args()
+    if given.job:
+        {"quix": quix, "dlt": dlt, "fill": fill}.get(given.job[0], ours)(*given.job[:4], int(given.job[4]))
+    else:
+        main(given.rows, given.runs, given.peers, given.only_cpu, given.write)

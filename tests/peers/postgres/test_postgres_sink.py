@@ -1,0 +1,257 @@
+"""A sink writes each record once and as it was sent, or says why it cannot."""
+
+import datetime as dt
+import threading
+import time
+from decimal import Decimal
+from typing import Any
+
+import psycopg
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._pipelines.live import LivePipeline
+from strandline._postgres import rows, sink, target
+from support.postgres import PASSWORD, Database
+from support.waiting import until
+
+
+class Case:
+    """A topic and a sink with the name of the database, which writes the table `t`."""
+
+    def __init__(self, cluster: sl.Cluster, db: Database) -> None:
+        self.cluster, self.db, self.name = cluster, db, db.name
+
+    def send(self, *values: Any, key: Any = None) -> None:
+        with self.cluster.producer() as producer:
+            for value in values:
+                producer.send(self.name, value, key=key, partition=0)
+
+    def sink(self, **options: Any) -> sl.Sink:
+        return self.cluster.sink(self.name, self.name, self.db.url, table="t", **options)
+
+    def run(self, **options: Any) -> sl.PipelineStatus:
+        return self.sink(**options).run(until="latest")
+
+    def refuses(self, pattern: str, **options: Any) -> None:
+        with pytest.raises(sl.PipelineError, match=pattern):
+            self.run(**options)
+
+    def rows(self) -> list[tuple[Any, ...]]:
+        return self.db("SELECT * FROM t ORDER BY 1")
+
+
+@pytest.fixture
+def case(cluster: sl.Cluster, db: Database) -> Case:
+    return Case(cluster, db)
+
+
+def test_json_is_written_as_it_was_sent(case: Case) -> None:
+    case.send(
+        '{"n": 1234567890123456789012.50, "note": null, "at": "2026-01-01T23:00:00+05:00", "raw": "00ff", "key": "k"}',
+        '{"n": 2, "note": "a,\\"\\n\\\\.\\n", "doc": {"a": [1.10]}, "twice": 5}',
+        None,
+    )
+    case.refuses(r'CREATE TABLE "t" \("n" <type>, "note" <type>')
+    case.db("""CREATE TABLE t (n numeric, note text DEFAULT 'none', at timestamp, raw bytea, doc json, key text,
+        twice numeric GENERATED ALWAYS AS (n * 0) STORED)""")
+    assert case.run()[:4] == (3, 2, 0, 0)
+    assert case.db("SELECT n::text, note, at::text, raw, doc::text, key FROM t ORDER BY 1") == [
+        ("1234567890123456789012.50", None, "2026-01-01 18:00:00", b"\0\xff", None, "k"),
+        ("2", 'a,"\n\\.\n', None, None, '{"a":[1.10]}', None),
+    ]
+    assert case.run().written == 0
+    assert case.cluster.admin().list_offsets(case.name)[sl.TopicPartition(case.name, 0)].offset == 3
+
+
+def test_columns_choose_fields_and_parts_of_the_record(case: Case) -> None:
+    case.db("CREATE TABLE t (id serial, user_id int, at timestamptz, k text, place bigint, tier text DEFAULT 'basic')")
+    case.cluster.create_topic(case.name, retention_ms=-1)
+    with case.cluster.producer() as producer:
+        producer.send(case.name, {"userId": 7, "other": 1}, key="é", timestamp=1_500)
+    case.refuses("'nope' is none of the columns", columns=["nope"])
+    case.run(columns={"user_id": "userId", "at": "timestamp", "k": "key", "place": "offset"})
+    assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.timezone.utc), "é", 0, "basic")]
+
+
+@pytest.mark.parametrize("value_format", ["avro", "protobuf", "json-schema"])
+def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
+    at = dt.datetime(2026, 3, 1, 1, 2, 3, 4, dt.timezone.utc)
+    row = {"id": 2**53 + 1, "x": 0.1 + 0.2, "ok": True, "note": '"5"', "raw": b"\0\xff", "at": at, "doc": {"a": [1]}}
+    row |= {"day": at.date(), "owed": Decimal("12345678901234567.89")}
+    sent = row | {name: str(row[name]) for name in ("day", "owed") if value_format == "protobuf"}
+    with case.cluster.producer() as producer:
+        producer.send_table(case.name, pa.Table.from_pylist([sent]), value_format=value_format)
+    case.db("CREATE TABLE t (id bigint, x float8, ok bool, note text, raw bytea, at timestamptz, doc jsonb, day date)")
+    case.refuses(r"\(owed\).*ADD COLUMN", value_format="schema")
+    case.db("ALTER TABLE t ADD owed numeric")
+    case.run(value_format="schema")
+    assert case.rows() == [tuple(row.values())]
+
+
+def test_the_last_record_of_a_key_decides(case: Case) -> None:
+    case.db("CREATE DOMAIN named AS text NOT NULL; CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, v named)")
+    case.send({"id": 1, "v": "a"}, {"id": 2, "v": "a"}, {"id": 3, "v": "a"})
+    case.refuses("CREATE UNIQUE INDEX", key="id")
+    case.db("ALTER TABLE t ADD PRIMARY KEY (id)")
+    case.run(key="id")
+    case.send({"id": 1, "v": "b"}, None, {"id": "01", "v": "c"}, key="1")
+    case.send({"id": 2, "v": "b"}, None, key={"id": 2})
+    case.run(key="id")
+    assert case.rows() == [(1, "c"), (3, "a")]
+    case.send(None, key=(3).to_bytes(8, "big"))
+    case.run(key="id", key_format="int64")
+    assert case.rows() == [(1, "c")]
+    case.send({"v": "d"})
+    case.refuses("key column id", key="id")
+
+
+def test_a_table_may_have_only_key_columns(case: Case) -> None:
+    case.db("CREATE TABLE t (a int, b text, PRIMARY KEY (a, b))")
+    case.send({"a": 1, "b": "x"}, {"a": 1, "b": "y"}, {"a": 1, "b": "x"}, None, key={"b": "y", "a": 1})
+    case.run(key=["b", "a"], batch_rows=2)
+    assert case.rows() == [(1, "x")]
+
+
+def test_rows_swap_a_unique_value_by_way_of_a_third(case: Case) -> None:
+    case.db("CREATE TABLE t (id int PRIMARY KEY, seat int UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2)")
+    case.send({"id": 1, "seat": 0}, {"id": 2, "seat": 1}, {"id": 1, "seat": 2})
+    assert case.run(key="id").rejected == 0
+    assert case.rows() == [(1, 2), (2, 1)]
+
+
+def test_the_operation_of_a_change_is_written_unless_the_row_has_such_a_field(case: Case) -> None:
+    case.db("CREATE TABLE t (id int, op text, source_time timestamptz)")
+    case.send({"before": {"id": 1}, "after": None, "op": "d", "source": {"ts_ms": 0}}, None)
+    case.refuses('value_format="debezium"')
+    case.run(value_format="debezium")
+    case.send({"after": {"id": 2, "op": "own"}, "op": "c"}, {"after": {"id": 3, "op": None}, "op": "c"})
+    case.run(value_format="debezium")
+    assert case.rows() == [(1, "d", dt.datetime.fromtimestamp(0, dt.timezone.utc)), (2, "own", None), (3, None, None)]
+    case.send({"after": {"id": 4, "new": 1}, "op": "c"})
+    case.refuses('ADD COLUMN "new"', value_format="debezium")
+
+
+def test_only_the_records_that_do_not_fit_are_rejected(case: Case) -> None:
+    case.db("CREATE TABLE t (id int UNIQUE DEFERRABLE INITIALLY DEFERRED, v varchar(3), at timestamp, list int[])")
+    bad = [
+        '{"v": "a\\u0000"}',
+        '{"v": "long"}',
+        '{"id": 0}',
+        '{"id": 2.0}',
+        '{"at": 1700000101}',
+        '{"list": [1]}',
+        "\0",
+    ]
+    case.send(*(value for at, it in enumerate(bad) for value in ({"id": at}, it)))
+    case.refuses(f"offset 1 of {case.name}-0 to table t: .*0x00")
+    assert case.run(errors="reject")[:3] == (14, 7, 7)
+    rejected = case.db('SELECT "offset", value, reason FROM strandline_rejected ORDER BY 1')
+    assert [it[:2] for it in rejected] == [(2 * at + 1, it.encode()) for at, it in enumerate(bad)]
+    assert "jsonb" in rejected[5][2]
+    assert [it[0] for it in case.rows()] == list(range(7))
+
+
+def test_a_new_field_in_one_record_of_many_stops_it(case: Case) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send(*({"id": it} | ({"coupon": "x"} if it == 3456 else {}) for it in range(9000)))
+    case.refuses('ADD COLUMN "coupon".*columns=', errors="reject")
+    assert case.rows() == []
+
+
+def test_a_step_that_ends_early_skips_nothing(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows, "STEP_BYTES", 1)
+    monkeypatch.setattr(rows, "_SCANNED_ROWS", 7)
+    case.db("CREATE TABLE t (id int)")
+    case.cluster.create_topic(case.name, partitions=3)
+    with case.cluster.producer() as producer:
+        producer.send_table(case.name, pa.table({"id": range(40)}), key="id", keep_key=True)
+    case.run()
+    assert case.rows() == [(it,) for it in range(40)]
+
+
+def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    create = "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY)"
+    case.db(create)
+    case.send({"id": 1})
+    case.run()
+    case.db(create)
+    case.refuses(r"table t is not the one.*reset\(\)")
+    case.sink().reset()
+    case.run()
+    case.send({"id": 2})
+    case.cluster.admin().delete_records({sl.TopicPartition(case.name, 0): 2})
+    case.refuses(r"offset 1 of .* is not in the log.*reset\(\)")
+    case.cluster.admin().delete_topics([case.name])
+    case.cluster.create_topic(case.name, cleanup_policy="compact")
+    case.refuses(r"created again.*reset\(\)")
+    case.sink().reset()
+    case.run(key="id")
+    # After two quiet days, a young record shows that no tombstone is missing, and an old one does not.
+    case.db("UPDATE strandline_state SET unread_since = unread_since - 2 * 86400")
+    case.send({"id": 3}, key="3")
+    assert case.run(key="id").written == 1
+    case.db("UPDATE strandline_state SET unread_since = unread_since - 2 * 86400")
+    with case.cluster.producer() as producer:
+        producer.send(case.name, {"id": 4}, key="4", timestamp=int(time.time() - 2 * 86400) * 1000)
+    case.refuses(r"removed tombstones.*reset\(\)", key="id")
+
+
+def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send({"id": 1})
+    frozen, thawed, write = threading.Event(), threading.Event(), target.write
+
+    def freezing(*arguments: Any) -> None:
+        monkeypatch.setattr(target, "write", write)
+        write(*arguments)
+        frozen.set()
+        thawed.wait(60)
+
+    monkeypatch.setattr(target, "write", freezing)
+    first = case.sink().start()
+    assert frozen.wait(60)
+    with LivePipeline(case.sink()._new_runner(None)) as second:
+        until("the second one has written", lambda: second.status().written)
+        thawed.set()
+        with pytest.raises(sl.PipelineError, match="started or reset elsewhere"):
+            first.wait(60)
+        case.send({"id": 2})
+        until("it has gone on", lambda: second.status().written == 2)
+        assert repr(second).startswith(f"Sink '{case.name}'")
+        assert "<th>id</th></tr><tr><td>2</td>" in second._repr_html_()
+    assert case.rows() == [(1,), (2,)]
+
+
+def test_a_commit_without_an_answer_counts_once(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send({"id": 1})
+    count = sink.SinkRunner._count_committed
+
+    def losing(runner: sink.SinkRunner) -> None:
+        if runner._pending is not None:
+            monkeypatch.setattr(sink.SinkRunner, "_count_committed", count)
+            runner._offsets = {0: 0}
+            raise psycopg.OperationalError("the connection is lost")
+
+    monkeypatch.setattr(sink.SinkRunner, "_count_committed", losing)
+    assert (case.run().written, case.rows()) == (1, [(1,)])
+
+
+def test_a_sink_that_waits_for_a_lock_can_be_stopped(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline._pipelines.live.PATIENCE", 0.05)
+    case.db("CREATE TABLE t (id int)")
+    with case.db.connect() as other, case.sink(start="latest").start() as live:
+        other.execute("LOCK t IN SHARE MODE")
+        case.send({"id": 1})
+        until("it waits", lambda: case.db("SELECT 1 FROM pg_locks WHERE NOT granted"))
+        assert live.stop().written == 0
+
+
+@pytest.mark.parametrize("url", ["postgresql://app:{}x@HOST/x", "postgresql://app:x@{}@HOST/x", "postgres:/app:{}@x"])
+def test_a_first_connection_that_fails_is_an_error_without_the_password(case: Case, url: str) -> None:
+    url = url.format(PASSWORD).replace("HOST", f"127.0.0.1:{case.db.server.port}")
+    with pytest.raises(sl.PipelineError, match=r"authentication failed|malformed") as raised:
+        case.cluster.sink("out", case.name, url, table="t").run()
+    assert PASSWORD not in f"{raised.value} {raised.value.__cause__} {raised.value.__context__}"

@@ -1,0 +1,112 @@
+"""A PostgreSQL server in a temporary folder. `PG_BIN` is the folder of its programs; by default Debian's newest.
+
+The server has German dates and a zone of +05:45, and the role `app` is no superuser.
+"""
+
+import itertools
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import psycopg
+
+from support.brokers import Missing, free_port
+
+PASSWORD = "s3cret"
+_NUMBERS = itertools.count()
+
+
+def _programs() -> Path:
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), key=lambda it: float(it.parts[-3]))
+    if not (folder := os.environ.get("PG_BIN") or (installed and installed[-1].parent)):
+        raise Missing("PostgreSQL is not installed: `make setup` installs it")
+    return Path(folder)
+
+
+class Database:
+    """A database that the role `app` owns. Its name is unique, so it can be that of a job too."""
+
+    def __init__(self, server: "Postgres", name: str) -> None:
+        self.server, self.name = server, name
+        self.url = f"postgresql://app:{PASSWORD}@127.0.0.1:{server.port}/{name}"
+
+    def connect(self, **options: Any) -> psycopg.Connection[Any]:
+        return psycopg.connect(self.url, options="-c datestyle=ISO -c timezone=UTC", **options)
+
+    def __call__(self, statements: str) -> list[tuple[Any, ...]]:
+        """Run statements in one transaction, and return the rows of the first."""
+        with self.connect(autocommit=True) as db:
+            cursor = db.execute(statements)
+            return cursor.fetchall() if cursor.description else []
+
+    def table(self, name: str, columns: str) -> None:
+        """Create a table that can be captured."""
+        self(f"CREATE TABLE {name} ({columns}); ALTER TABLE {name} REPLICA IDENTITY FULL")
+
+
+class Postgres:
+    """A server."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.port = folder, free_port()
+
+    def control(self, *arguments: str) -> None:
+        """Run `pg_ctl`. PostgreSQL refuses to run as root."""
+        command = [_programs() / "pg_ctl", "-D", self.folder / "data", "-l", self.folder / "log", *arguments]
+        user = "nobody" if os.geteuid() == 0 else None
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=True, user=user, cwd="/")
+
+    def crash(self) -> None:
+        """End all its processes at once, and start it again."""
+        self.control("restart", "-m", "immediate")
+
+    def admin(self, *statements: str) -> None:
+        """Run statements as the superuser."""
+        with psycopg.connect(f"postgresql://boss:{PASSWORD}@127.0.0.1:{self.port}/postgres", autocommit=True) as db:
+            for statement in statements:
+                db.execute(statement)
+
+    def database(self, name: str | None = None) -> Database:
+        name = name or f"db{os.getpid()}_{next(_NUMBERS)}"
+        self.admin(f"CREATE DATABASE {name} OWNER app")
+        return Database(self, name)
+
+
+@contextmanager
+def postgres() -> Iterator[Postgres]:
+    """Run a server."""
+    _programs()
+    server = Postgres(Path(tempfile.mkdtemp()))
+    try:
+        (server.folder / "password").write_text(PASSWORD)
+        if os.geteuid() == 0:
+            shutil.chown(server.folder, "nobody")
+        server.control(
+            "init", "-o", f"-N -A scram-sha-256 -U boss --pwfile {server.folder}/password -E UTF8 --no-locale"
+        )
+        settings = "wal_level=logical fsync=off timezone=Asia/Kathmandu datestyle=German max_replication_slots=50"
+        server.control("start", "-o", f"-k '' -h 127.0.0.1 -p {server.port} -c {' -c '.join(settings.split())}")
+        try:
+            server.admin(f"CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'")
+            yield server
+        finally:
+            server.control("stop", "-m", "immediate")
+    finally:
+        shutil.rmtree(server.folder)
+
+
+@contextmanager
+def for_examples(code: str) -> Iterator[None]:
+    """Run the server `postgresql://app@127.0.0.1/shop` of the manual and the notebooks, if this code uses it."""
+    if "import psycopg" not in code:
+        yield
+        return
+    with postgres() as server, mock.patch.dict(os.environ, PGPORT=str(server.port), PGPASSWORD=PASSWORD):
+        server.database("shop")
+        yield
