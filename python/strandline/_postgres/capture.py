@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._pipelines import states
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.store import SETTLING
 from strandline._pipelines.topics import exists
@@ -73,6 +74,9 @@ class CaptureRunner(DatabaseRunner):
             tables = source.describe(db, self.spec)
             if not exists(self.client, f"{self.name}-state"):
                 self.check_unused(db)
+        # A pooler may refuse only this kind of connection.
+        with self.connect(replication="database"):
+            pass
         known = last_state(self).get("tables", {})
         for table in tables:
             found = {*table.columns, *table.left_out, *known.get(table.title, {}).get("columns", ())}
@@ -81,6 +85,12 @@ class CaptureRunner(DatabaseRunner):
 
     def _check_still_owner(self) -> None:
         if self.has_loaded_state:
+            topic = self.client.topic(f"{self.name}-state")
+            try:
+                # A broker that has just started may not know the topic yet.
+                states.once_known(lambda: topic.partitions, self.pause)
+            except errors.UnknownTopicOrPartitionError:
+                raise self.lost(f"topic {topic.name} was deleted") from None
             self.check_owner(last_state(self).get("run"))
 
     def attempt(self) -> None:
@@ -131,6 +141,7 @@ class Session:
         self.tables: list[Table] = []
         self._topic_ids: dict[str, str | None] = {}
         self.save()
+        journal.settle(journal.state_topic)
         runner.has_saved_id()
         end_other_backends(db)
         if not self.lsn:

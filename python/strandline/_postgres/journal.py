@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -44,11 +44,15 @@ def last_state(runner: BaseRunner) -> dict[str, Any]:
 
 
 def _longest_transaction(client: Any) -> int:
-    with suppress(errors.ClusterAuthorizationFailedError, KeyError):
-        admin = client.admin()
-        configs = admin.describe_configs(broker=admin.describe_cluster().brokers[0].id)
-        return int(configs["transaction.max.timeout.ms"].value)
-    return _TIMEOUT_MS
+    """Return the brokers' limit for a transaction in milliseconds, or Kafka's default if they do not show it."""
+    admin = client.admin()
+    try:
+        limit = admin.describe_configs(broker=admin.describe_cluster().brokers[0].id).get("transaction.max.timeout.ms")
+    except errors.KafkaError as error:
+        if error.retriable:
+            raise
+        return _TIMEOUT_MS
+    return _TIMEOUT_MS if limit is None else int(limit.value)
 
 
 class Keys:

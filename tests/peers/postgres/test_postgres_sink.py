@@ -184,6 +184,8 @@ def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypat
     case.cluster.admin().delete_records({sl.TopicPartition(case.name, 0): 2})
     case.refuses(r"offset 1 of .* is not in the log.*reset\(\)")
     case.cluster.admin().delete_topics([case.name])
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError):
+        case.run()
     case.cluster.create_topic(case.name, cleanup_policy="compact")
     case.refuses(r"created again.*reset\(\)")
     case.sink().reset()

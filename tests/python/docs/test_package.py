@@ -81,6 +81,8 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     names += r"|typing\.(Format|FrameKind)"
     names += r"|_workers\.loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"
     names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_pipelines\.specs\.PipelineStatus"
+    # psycopg's own overloads.
+    names += r"|_postgres\.database\.Connection\.cursor"
     allowed.write_text(rf"strandline\.({names})")
     # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"

@@ -5,6 +5,7 @@ from datetime import date, datetime, time, timezone
 from decimal import Decimal
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -140,3 +141,12 @@ def test_text_is_not_the_bytes_of_another_change(topic: Subject, has_schema: boo
     text = change("string", "cafe")
     topic.send_json(change("bytes", "AQ=="), text if has_schema else text["payload"])
     assert [row["x"] for row in topic.rows("debezium")] == ["01", "cafe"]
+
+
+def test_a_declared_schema_chooses_the_fields_of_the_row(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("declared-changes", '{"after": {"id": 1, "owed": 1.10, "more": 2}, "op": "c"}')
+    schema = pa.schema({"id": pa.int32(), "owed": pa.string()})
+    table = cluster.topic("declared-changes").scan(value_format="debezium", schema=schema).to_pyarrow()
+    row = table.drop_columns(["partition", "offset", "timestamp", "key", "headers"]).to_pylist()
+    assert row == [{"id": 1, "owed": "1.10", "op": "c", "source_time": None}]
