@@ -50,6 +50,8 @@ nav:
           - pipelines.md
           - joins.md
           - pipeline-service.md
+          - postgres-capture.md
+          - postgres-sink.md
           - iceberg.md
           - big-data.md
       - Test:
@@ -99,6 +101,7 @@ nav:
           - reference/clients.md
           - reference/queues.md
           - reference/pipelines.md
+          - reference/postgres.md
           - reference/schemas.md
           - reference/iceberg.md
           - reference/pytest.md
@@ -142,6 +145,8 @@ nav:
           - Group: reference/python/group.md
           - Job: reference/python/job.md
           - LivePipeline: reference/python/live-pipeline.md
+          - Capture: reference/python/capture.md
+          - Sink: reference/python/sink.md
           - Message: reference/python/message.md
           - Metrics: reference/python/metrics.md
           - Mirror: reference/python/mirror.md
