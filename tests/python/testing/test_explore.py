@@ -156,6 +156,7 @@ def test_a_program_that_commits_nothing_needs_done() -> None:
     [
         (lambda: 1 / 0, {}, "(?s)exit code 1.*ZeroDivisionError"),
         (["strandline-has-no-such-command"], {}, "(?s)exit code 1.*No such file"),
+        (["sleep", "600"], {"timeout": 1}, "it has sent no request to this run's cluster"),
         (["true"], {}, "outcome of a run without faults is empty"),
         (["true"], {"outcome": lambda run: [run.folder]}, "two runs without faults have different outcomes"),
         (["true"], {"outcome": lambda run: [1]}, "has no point"),
@@ -164,7 +165,7 @@ def test_a_program_that_commits_nothing_needs_done() -> None:
 )
 def test_a_program_that_cannot_be_judged_is_refused(program: object, options: dict, problem: str) -> None:
     with pytest.raises(ExplorationError, match=problem):
-        explore(program, timeout=60, **options)
+        explore(program, **{"timeout": 60, **options})
 
 
 @pytest.mark.parametrize(
