@@ -39,6 +39,7 @@ nav:
           - send.md
           - consume.md
           - tables.md
+          - find.md
           - incremental.md
           - asyncio.md
           - queues.md
@@ -132,6 +133,7 @@ nav:
           - DataDir: reference/python/data-dir.md
           - DataDirTopic: reference/python/data-dir-topic.md
           - Delivery: reference/python/delivery.md
+          - Hits: reference/python/hits.md
           - Differences: reference/python/differences.md
           - Disk: reference/python/disk.md
           - Group: reference/python/group.md

@@ -66,6 +66,7 @@ from strandline._strandline import (
 from strandline.differences import Differences
 from strandline.errors import KafkaError, StrandlineError
 from strandline.group import Group
+from strandline.hits import Hits
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
 from strandline.requests import Request, Requests
@@ -111,6 +112,7 @@ __all__ = [
     "Differences",
     "Disk",
     "Group",
+    "Hits",
     "Job",
     "KafkaError",
     "LivePipeline",

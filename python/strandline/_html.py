@@ -74,9 +74,9 @@ def _page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]],
 
 
 def _table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    cells = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
-    cells += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
-    return f"<table>{''.join(f'<tr>{row}</tr>' for row in cells)}</table>"
+    lines = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
+    lines += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
+    return f"<table>{''.join(f'<tr>{row}</tr>' for row in lines)}</table>"
 
 
 def _text(cell: object) -> str:
@@ -154,26 +154,20 @@ def topic(topic: Topic, admin: Admin) -> str:
     except KafkaError:
         return _page(repr(topic), (), ())
     partitions = _page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
-    return partitions + _records(lambda: _first_records(topic)) if any(row[3] for row in rows) else partitions
+    return (
+        partitions + cells(lambda: preview.cells(topic.scan()._native, _FIRST))
+        if any(row[3] for row in rows)
+        else partitions
+    )
 
 
-def _first_records(topic: Topic) -> preview.Cells:
-    """Read the first records of a topic, with a column for each field if they are JSON objects."""
-    scan = topic.scan()._native
-    if preview.has_objects(scan, _FIRST):
-        # Other text begins with a brace too; it is shown as bytes.
-        with suppress(ValueError):
-            return preview.cells(topic.scan(value_format="json", limit=_FIRST)._native, _FIRST)
-    return preview.cells(scan, _FIRST)
-
-
-def _records(read: Callable[[], preview.Cells]) -> str:
+def cells(read: Callable[[], preview.Cells]) -> str:
     """Show rows below the types of their columns, or why they cannot be read."""
     try:
-        heads, rows = in_time(read)
+        heads, rows, note = in_time(read)
     except (KafkaError, ImportError, ValueError) as error:
         return f"<p>{escape(str(error))}</p>"
-    return _table(heads, rows)
+    return _table(heads, rows) + (f"<div>{escape(note)}</div>" if note else "")
 
 
 def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
@@ -264,7 +258,7 @@ def scan(sentence: str, scan: NativeScan) -> str:
 
 def records(scan: NativeScan, rows: int) -> str:
     """Show the first rows of a scan."""
-    return _records(lambda: preview.cells(scan, rows))
+    return cells(lambda: preview.cells(scan, rows))
 
 
 def group(group: GroupDescription) -> str:

@@ -14,11 +14,12 @@ from collections.abc import (
 from collections.abc import Set as AbstractSet
 from contextvars import Context
 from datetime import datetime as _datetime
+from datetime import timedelta as _timedelta
 from os import PathLike
 from pathlib import Path
 from re import Pattern
 from types import TracebackType
-from typing import Any, Final, Literal, NoReturn, TypeVar, final
+from typing import Any, Final, Literal, NoReturn, TypeAlias, TypeVar, final
 
 import duckdb
 import pandas
@@ -28,6 +29,7 @@ from typing_extensions import Self, Unpack, disjoint_base
 
 from strandline.differences import Differences
 from strandline.group import Group
+from strandline.hits import Hits
 from strandline.metrics import Metrics
 from strandline.pipeline import Pipeline
 from strandline.queue import AsyncQueue, Queue
@@ -117,6 +119,7 @@ __all__ = [
     "NativeJobs",
     "NativeQueue",
     "NativeScan",
+    "NativeSearch",
     "NativeStream",
     "Network",
     "Producer",
@@ -140,6 +143,7 @@ __all__ = [
 
 __version__: Final[str]
 
+_Decoded: TypeAlias = Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
 _T = TypeVar("_T")
 
 def main(argv: Sequence[str | PathLike[str]]) -> int:
@@ -316,6 +320,94 @@ class _Connected:
         Parameters
         ----------
         name : str
+        """
+    def sql(
+        self, query: str, *, start: Position | None = None, end: Position | None = None, **tables: Any
+    ) -> duckdb.DuckDBPyRelation:
+        """Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
+
+        Each table that the query does not define is a topic, with the format "auto" for keys and values.
+        `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
+        letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
+
+        The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
+        topic may be larger than memory.
+
+        Parameters
+        ----------
+        query : str
+            SQL in DuckDB's dialect. Its time zone is UTC.
+        start, end : optional
+            As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
+        **tables
+            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If a table is no topic; the error lists similar topics.
+        duckdb.Error
+            If the query is invalid.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for customer, amount in [("ada", 30), ("bo", 5), ("ada", 12)]:
+        ...             _ = producer.send("orders", {"amount": amount}, key=customer)
+        ...     cluster.sql("SELECT key, sum(amount) FROM orders GROUP BY key ORDER BY key").fetchall()
+        [('ada', 42), ('bo', 5)]
+        """
+    def find(
+        self,
+        text: str | int,
+        topics: TopicName | Sequence[TopicName] | None = None,
+        *,
+        start: Position | None = None,
+        end: Position | None = None,
+        limit: int | None = None,
+        progress: Progress | None = None,
+    ) -> Hits:
+        """Search the keys, values and headers of topics for a text, and say which groups have read each record.
+
+        Upper and lower case count as the same. Compressed records are searched too, records with schemas as JSON, and
+        so are the records of open and aborted transactions. Ctrl-C stops the search. A warning names the topics that
+        this client may not read.
+
+        Parameters
+        ----------
+        text : str or int
+            An integer also finds a key that is this number in 4 or 8 bytes.
+        topics : str, Topic or list of those, optional
+            By default all but Kafka's internal topics.
+        start, end : optional
+            As in `Topic.scan`, for each topic.
+        limit : int, optional
+            The largest number of hits, by default 10,000. If there are more, these are the oldest, with a warning.
+        progress : bool or callable, optional
+            As in `Scan.to_batches`. By default, a search that takes more than a second shows how far it is in a
+            terminal or a notebook.
+
+        Returns
+        -------
+        Hits
+            A table with a row for each record, in the order of their timestamps.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If one of `topics` does not exist.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("orders", {"id": 4711})
+        ...     cluster.admin().alter_offsets("billing", {("orders", 0): 0})
+        ...     cluster.find("4711").to_polars().select("topic", "offset", "waiting_for").rows()
+        [('orders', 0, ['billing'])]
         """
     def topics(self, internal: bool = False) -> list[str]:
         """Return the names of all topics, in order.
@@ -1800,6 +1892,7 @@ class Producer(_Producers):
         headers: str | None = None,
         tombstones: str | None = None,
         allow_nan: bool = False,
+        pace: float | None = None,
     ) -> SentTable:
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
@@ -1838,6 +1931,9 @@ class Producer(_Producers):
         timestamp : str, optional
             A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
             current time, which is also the default.
+        pace : float, optional
+            Replay the rows as if they were live: this many seconds of the column `timestamp` pass in one second, so
+            3600 is an hour a second. The rows keep their order and their timestamps; an older row follows at once.
         headers : str, optional
             A column of `list<struct<key, value>>`, as in a scan, or of maps, dicts or lists of pairs.
 
@@ -2001,6 +2097,7 @@ class AsyncProducer(_Producers):
         headers: str | None = None,
         tombstones: str | None = None,
         allow_nan: bool = False,
+        pace: float | None = None,
     ) -> Coroutine[Any, Any, SentTable]:
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
@@ -2008,7 +2105,7 @@ class AsyncProducer(_Producers):
 
         Parameters
         ----------
-        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan
+        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan, pace
             As in `Producer.send_table`, with the same result and errors.
 
         Examples
@@ -3025,6 +3122,39 @@ class Topic:
         ...     [span.records for span in topic.records_over_time(4)]
         [2, 1, 0, 3]
         """
+    def latest(self, as_of: Moment | _timedelta | None = None, **options: Any) -> Scan:
+        """Read the last record of each key as a table: the state that the topic describes, now or at a moment.
+
+        In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
+        its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+        grows with the number of keys, and only the records that remain are decoded.
+
+        It warns if retention or compaction has removed records that the result may need.
+
+        Parameters
+        ----------
+        as_of : datetime, date, timedelta, str or int, optional
+            Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
+            milliseconds since 1970.
+        **options
+            As in `scan`.
+
+        Returns
+        -------
+        Scan
+            If compaction replaces one of its records, reading it raises `OffsetOutOfRangeError`.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for item, value in [("tea", {"left": 5}), ("jam", {"left": 1}), ("tea", {"left": 4}), ("jam", None)]:
+        ...             _ = producer.send("stock", value, key=item)
+        ...     stock = cluster.topic("stock").latest(key_format="auto", value_format="auto")
+        ...     stock.select(["key", "left"]).to_polars().rows()
+        [('tea', 4)]
+        """
     def head(self, rows: int = 5, **options: Any) -> Preview:
         """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
 
@@ -3099,8 +3229,8 @@ class Topic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | Literal["schema"] = "binary",
-        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        key_format: Format | _Decoded = "binary",
+        value_format: Format | _Decoded | Literal["debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3110,8 +3240,8 @@ class Topic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | Literal["schema"] | None = None,
-        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        key: Format | _Decoded | None = None,
+        value: Format | _Decoded | Literal["debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
@@ -3138,7 +3268,8 @@ class Topic:
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key_format : str, default "binary"
             The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
-            "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+            "int32", "int64", "float32", "float64"). "json", "schema" and "auto" are as for `value_format`, in one
+            column.
         value_format : str, default "binary"
             Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
@@ -3146,7 +3277,9 @@ class Topic:
             kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
             Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
-            `op` and `source_time`.
+            `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
+            "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            `Scan.value_format` says which.
         schema : pyarrow.Schema or similar, optional
             The fields of the JSON values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
@@ -3200,8 +3333,8 @@ class Topic:
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
-        key_format: Format | Literal["schema"] = "binary",
-        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        key_format: Format | _Decoded = "binary",
+        value_format: Format | _Decoded | Literal["debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3216,8 +3349,8 @@ class Topic:
         on_assign: RebalanceCallback | None = None,
         on_revoke: RebalanceCallback | None = None,
         on_lost: RebalanceCallback | None = None,
-        key: Format | Literal["schema"] | None = None,
-        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        key: Format | _Decoded | None = None,
+        value: Format | _Decoded | Literal["debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Stream:
         """Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
@@ -3307,6 +3440,94 @@ class DataDir:
     @property
     def path(self) -> Path:
         """The folder, or the address of the object store."""
+    def sql(
+        self, query: str, *, start: Position | None = None, end: Position | None = None, **tables: Any
+    ) -> duckdb.DuckDBPyRelation:
+        """Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
+
+        Each table that the query does not define is a topic, with the format "auto" for keys and values.
+        `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
+        letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
+
+        The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
+        topic may be larger than memory.
+
+        Parameters
+        ----------
+        query : str
+            SQL in DuckDB's dialect. Its time zone is UTC.
+        start, end : optional
+            As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
+        **tables
+            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If a table is no topic; the error lists similar topics.
+        duckdb.Error
+            If the query is invalid.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for customer, amount in [("ada", 30), ("bo", 5), ("ada", 12)]:
+        ...             _ = producer.send("orders", {"amount": amount}, key=customer)
+        ...     cluster.sql("SELECT key, sum(amount) FROM orders GROUP BY key ORDER BY key").fetchall()
+        [('ada', 42), ('bo', 5)]
+        """
+    def find(
+        self,
+        text: str | int,
+        topics: TopicName | Sequence[TopicName] | None = None,
+        *,
+        start: Position | None = None,
+        end: Position | None = None,
+        limit: int | None = None,
+        progress: Progress | None = None,
+    ) -> Hits:
+        """Search the keys, values and headers of topics for a text, and say which groups have read each record.
+
+        Upper and lower case count as the same. Compressed records are searched too, records with schemas as JSON, and
+        so are the records of open and aborted transactions. Ctrl-C stops the search. A warning names the topics that
+        this client may not read.
+
+        Parameters
+        ----------
+        text : str or int
+            An integer also finds a key that is this number in 4 or 8 bytes.
+        topics : str, Topic or list of those, optional
+            By default all but Kafka's internal topics.
+        start, end : optional
+            As in `Topic.scan`, for each topic.
+        limit : int, optional
+            The largest number of hits, by default 10,000. If there are more, these are the oldest, with a warning.
+        progress : bool or callable, optional
+            As in `Scan.to_batches`. By default, a search that takes more than a second shows how far it is in a
+            terminal or a notebook.
+
+        Returns
+        -------
+        Hits
+            A table with a row for each record, in the order of their timestamps.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If one of `topics` does not exist.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("orders", {"id": 4711})
+        ...     cluster.admin().alter_offsets("billing", {("orders", 0): 0})
+        ...     cluster.find("4711").to_polars().select("topic", "offset", "waiting_for").rows()
+        [('orders', 0, ['billing'])]
+        """
     def topics(self, internal: bool = False) -> list[str]:
         """List the names of the topics, in order.
 
@@ -3352,6 +3573,39 @@ class DataDirTopic:
     @property
     def notes(self) -> list[str]:
         """What was found damaged and is left out, in sentences; empty if there is no damage."""
+    def latest(self, as_of: Moment | _timedelta | None = None, **options: Any) -> Scan:
+        """Read the last record of each key as a table: the state that the topic describes, now or at a moment.
+
+        In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
+        its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+        grows with the number of keys, and only the records that remain are decoded.
+
+        It warns if retention or compaction has removed records that the result may need.
+
+        Parameters
+        ----------
+        as_of : datetime, date, timedelta, str or int, optional
+            Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
+            milliseconds since 1970.
+        **options
+            As in `scan`.
+
+        Returns
+        -------
+        Scan
+            If compaction replaces one of its records, reading it raises `OffsetOutOfRangeError`.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for item, value in [("tea", {"left": 5}), ("jam", {"left": 1}), ("tea", {"left": 4}), ("jam", None)]:
+        ...             _ = producer.send("stock", value, key=item)
+        ...     stock = cluster.topic("stock").latest(key_format="auto", value_format="auto")
+        ...     stock.select(["key", "left"]).to_polars().rows()
+        [('tea', 4)]
+        """
     def head(self, rows: int = 5, **options: Any) -> Preview:
         """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
 
@@ -3426,8 +3680,8 @@ class DataDirTopic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | Literal["schema"] = "binary",
-        value_format: Format | Literal["json", "schema", "debezium"] = "binary",
+        key_format: Format | _Decoded = "binary",
+        value_format: Format | _Decoded | Literal["debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3437,8 +3691,8 @@ class DataDirTopic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | Literal["schema"] | None = None,
-        value: Format | Literal["json", "schema", "debezium"] | None = None,
+        key: Format | _Decoded | None = None,
+        value: Format | _Decoded | Literal["debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
@@ -3465,7 +3719,8 @@ class DataDirTopic:
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key_format : str, default "binary"
             The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
-            "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+            "int32", "int64", "float32", "float64"). "json", "schema" and "auto" are as for `value_format`, in one
+            column.
         value_format : str, default "binary"
             Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
@@ -3473,7 +3728,9 @@ class DataDirTopic:
             kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
             Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
-            `op` and `source_time`.
+            `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
+            "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            `Scan.value_format` says which.
         schema : pyarrow.Schema or similar, optional
             The fields of the JSON values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
@@ -4746,8 +5003,17 @@ class NativeScan:
     def positions(self) -> dict[int, int]:
         """The offset after its rows in each partition."""
     @property
-    def ends_at_time(self) -> bool:
-        """Whether its end is a time."""
+    def end_time(self) -> int | None:
+        """Its end in milliseconds since 1970, if it is a time."""
+    @property
+    def formats(self) -> tuple[str, str]:
+        """The formats of its keys and its values."""
+    def displayed(self) -> NativeScan:
+        """Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them."""
+    def keeping(self, offsets: dict[int, bytes], before: int | None) -> NativeScan:
+        """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
+        `before` is the time in milliseconds before which they were selected.
+        """
     @property
     def group_id(self) -> str | None:
         """The group at whose committed offsets the scan starts."""
@@ -4782,6 +5048,13 @@ class NativeScan:
         Static methods in Python are similar to those found in Java or C++.
         For a more advanced concept, see the classmethod builtin.
         """
+
+@final
+class NativeSearch:
+    """A search of topics for a text, in steps."""
+    def __new__(cls, text: str, start: object, end: object, limit: int | None) -> Self: ...
+    def step(self) -> tuple[int, int] | None:
+        """Search the next record batches; return the number of offsets so far and their total, or `None` at the end."""
 
 @final
 class NativeStream:
@@ -4907,6 +5180,9 @@ class NativeBatches:
     @property
     def outgrown(self) -> bool:
         """Whether the batches ended because the scan must be `widened`."""
+    @property
+    def has_gaps(self) -> bool:
+        """Whether compaction has removed an offset that was read."""
     @property
     def has_lost_values(self) -> bool:
         """Whether a valid value so far is null because it does not fit the inferred type of its column."""

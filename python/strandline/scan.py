@@ -102,6 +102,16 @@ class Scan:
         return [name for name, _ in self._native.columns]
 
     @property
+    def key_format(self) -> str:
+        """The format of its keys; for "auto", the one that was chosen."""
+        return self._native.formats[0]
+
+    @property
+    def value_format(self) -> str:
+        """The format of its values; for "auto", the one that was chosen."""
+        return self._native.formats[1]
+
+    @property
     def ranges(self) -> dict[int, tuple[int, int]]:
         """The offsets to read in each partition: the first, and the one after the last."""
         return {partition: (start, end) for partition, start, end in self._native.ranges}
@@ -115,7 +125,7 @@ class Scan:
         ValueError
             If the scan has a limit or ends at a time, because it then leaves out records before these offsets.
         """
-        if self._native.most is not None or self._native.ends_at_time:
+        if self._native.most is not None or self._native.end_time is not None:
             raise ValueError(
                 f"this scan of {self.topic} has a limit or ends at a time, so a scan that starts at its end would skip "
                 "records: end it at offsets, or at 'latest'"
@@ -541,7 +551,10 @@ class Scan:
 
 
 class Preview(Scan):
-    """A scan of a few rows, from `head` or `tail`: its repr is a table of them, which needs pyarrow."""
+    """A scan of a few rows, from `head` or `tail`: its repr is a table of them, which needs pyarrow.
+
+    The repr shows keys and values with the format "auto", unless the scan names a format. Its last line then says so.
+    """
 
     __slots__ = ()
 

@@ -22,8 +22,8 @@ def find(name: str, folders: "Sequence[str] | None" = None) -> "ModuleSpec | Non
 def main() -> int:
     """Run the command line in ``sys.argv`` and return its exit code."""
     arguments = sys.argv[1:]
-    # These are written in Python: the demo and pipelines.
-    if arguments[:1] in (["demo"], ["run"]):
+    # These are written in Python: the demo, pipelines and queries.
+    if arguments[:1] in (["demo"], ["run"], ["sql"]):
         from strandline.__main__ import main as in_python
 
         return in_python()

@@ -26,9 +26,10 @@ from strandline._pipelines.query import mistakes, to_table
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import last_state
-from strandline._pipelines.tables import KeptTable, last_of_each_key
+from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.times import is_text, parse_times
 from strandline._pipelines.windows import Start, Windows
+from strandline._scans.last_rows import last_of_each_key
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from strandline._optional import needs
+from strandline._scans import syntax
 
 
 class Sql(NamedTuple):
@@ -45,43 +46,15 @@ def parsed(text: str) -> Sql:
                 is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
                 reads_windows |= is_named and ("with", "windows") not in pairs
             else:
-                reads_windows |= "windows" in _tables(_tree(duckdb, connection, statement), frozenset())
+                names = syntax.tables(_tree(duckdb, connection, statement), frozenset())
+                reads_windows |= any(name[-1].lower() == "windows" for name in names)
             if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
                 break
         last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
     is_ordered = any(it["type"] == "ORDER_MODIFIER" for it in last.get("modifiers", ()))
     kinds = [kind for kind, _ in statements]
     is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
-    return Sql(words, frozenset(kinds), reads_windows, is_ordered, _columns(last) if is_plain and last else None)
-
-
-def _nodes(node: Any) -> Iterator[dict[str, Any]]:
-    if isinstance(node, dict):
-        yield node
-    for child in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
-        yield from _nodes(child)
-
-
-def _columns(tree: dict[str, Any]) -> frozenset[str] | None:
-    """Return the names in the references to columns, unless a query can read a column without naming it."""
-    names, ends, tables = set[str](), set[str](), set[str]()
-    for node in _nodes(tree):
-        is_table = "class" not in node and "alias" in node and "type" in node
-        if (
-            node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
-            or node.get("ref_type") == "NATURAL"
-            or node.get("column_name_alias")
-            or (is_table and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY"))
-        ):
-            return None
-        names.update(it.lower() for it in (*node.get("column_names", ()), *node.get("using_columns", ())))
-        ends.update(it.lower() for it in node.get("column_names", ())[-1:])
-        tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
-    # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
-    has_methods = any(
-        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in _nodes(tree)
-    )
-    return frozenset(names) if ends.isdisjoint(tables) and not has_methods else None
+    return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)
 
 
 def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
@@ -106,19 +79,3 @@ def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:
                 node: dict[str, Any] = tree["statements"][0]["node"]
                 return node
     return {}
-
-
-def _tables(node: Any, defined: frozenset[str]) -> Iterator[str]:
-    """Yield the names of the tables that a syntax tree reads, without those that a WITH defines."""
-    if isinstance(node, list):
-        for child in node:
-            yield from _tables(child, defined)
-    elif isinstance(node, dict):
-        if node.get("type") == "RECURSIVE_CTE_NODE":
-            defined |= {node["cte_name"].lower()}
-        for entry in (node.get("cte_map") or {}).get("map", ()):
-            yield from _tables(entry["value"], defined)
-            defined |= {entry["key"].lower()}
-        if node.get("type") == "BASE_TABLE" and (name := node["table_name"].lower()) not in defined:
-            yield name
-        yield from _tables([child for key, child in node.items() if key != "cte_map"], defined)

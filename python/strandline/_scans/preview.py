@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._optional import needs
 from strandline._scans import reading
+from strandline.errors import InvalidRecordError, SchemaRegistryError
 
 if TYPE_CHECKING:
     import pyarrow
@@ -21,27 +22,36 @@ class Cells(NamedTuple):
 
     heads: list[str]
     rows: list[list[str]]
+    # A line below the rows.
+    note: str = ""
 
     def text(self) -> str:
         """Return a table of aligned lines."""
         rows = [self.heads, *self.rows]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+        lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+        return "\n".join([*lines, self.note] if self.note else lines)
 
 
 def cells(scan: NativeScan, rows: int) -> Cells:
-    """Read the first rows of a scan."""
+    """Read the first rows of a scan. Keys and values whose format was not named have the format "auto"."""
     needs("pyarrow", "showing rows")
-    table = reading.table(scan.limit(rows), False)
+    scan = scan.limit(rows)
+    try:
+        shown = scan.displayed()
+        table = reading.table(shown, False)
+    except (InvalidRecordError, SchemaRegistryError, ValueError) as error:
+        # If the scan itself cannot be read, this raises the error again.
+        return of_table(reading.table(scan, False), f"shown as bytes: {error}")
+    formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
+    chosen = ", ".join(f'{name}="{new}"' for name, own, new in formats if own != new)
+    return of_table(table, chosen and f"shown with {chosen}")
+
+
+def of_table(table: pyarrow.Table, note: str = "") -> Cells:
+    """Return the cells of a table."""
     columns = [[_type(column.type), *map(_cell, column)] for column in table.columns]
-    return Cells(table.column_names, [list(row) for row in zip(*columns, strict=True)])
-
-
-def has_objects(scan: NativeScan, rows: int) -> bool:
-    """Return whether the first values of a scan of bytes look like JSON objects."""
-    needs("pyarrow", "showing rows")
-    values = reading.table(scan.select(["value"]).limit(rows), False)["value"].drop_null().to_pylist()
-    return bool(values) and all(value.startswith(b"{") for value in values)
+    return Cells(table.column_names, [list(row) for row in zip(*columns, strict=True)], note)
 
 
 def _type(kind: pyarrow.DataType) -> str:

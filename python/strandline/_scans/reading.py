@@ -54,6 +54,22 @@ def for_queries(scan: NativeScan) -> NativeScan:
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
+def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None]:
+    """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
+    if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
+        return scan, None
+    module = needs("pyarrow", "sql")
+    reader, held, size = scan.batches(False, whole=True), [], 0
+    for batch in map(module.record_batch, reader):
+        size += batch.get_total_buffer_size()
+        held.append(batch)
+        if size > _CHECKED_BYTES:
+            held.clear()
+    if reader.outgrown:
+        return scan.widened(), None
+    return scan, module.Table.from_batches(held, schema(scan)) if size <= _CHECKED_BYTES else None
+
+
 def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
     """Read batch by batch for a query, whose result would not show that a valid value has become null."""
     reader = scan.batches(views)

@@ -60,7 +60,9 @@ names! {
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
+    hits = "strandline.hits": _find;
     html = "strandline._html": cluster, console, message, topic;
+    latest = "strandline._scans.latest": latest;
     loops = "strandline._workers.loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;
     reduction = "strandline._sending.reduction": plain;
@@ -70,6 +72,7 @@ names! {
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
     scan = "strandline.scan": Committed, Scan, _left_out;
+    sql = "strandline._scans.sql": of_command, sql;
     stream = "strandline.stream": Stream;
     types = "strandline.types": Acl, BrokerInfo, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
         DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,

@@ -350,6 +350,9 @@ faces! {
         /// timestamp : str, optional
         ///     A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
         ///     current time, which is also the default.
+        /// pace : float, optional
+        ///     Replay the rows as if they were live: this many seconds of the column `timestamp` pass in one second, so
+        ///     3600 is an hour a second. The rows keep their order and their timestamps; an older row follows at once.
         /// headers : str, optional
         ///     A column of `list<struct<key, value>>`, as in a scan, or of maps, dicts or lists of pairs.
         ///
@@ -386,7 +389,7 @@ faces! {
         /// 2
         #[pyo3(signature = (
             topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false
+            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -404,10 +407,11 @@ faces! {
             headers: Option<String>,
             tombstones: Option<String>,
             allow_nan: bool,
+            pace: Option<f64>,
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let options = TableSpec::new(options, key_format, keep_key, value_format)?;
+            let options = TableSpec::new(options, key_format, keep_key, value_format)?.at_pace(pace)?;
             let inner = self.0.inner()?;
             let with_schema = send_table::schema(&inner.source, value_format)?;
             send_table::send(py, inner, &topic, data, &options, with_schema)
@@ -532,7 +536,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan
+        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan, pace
         ///     As in `Producer.send_table`, with the same result and errors.
         ///
         /// Examples
@@ -547,7 +551,7 @@ faces! {
         /// 2
         #[pyo3(signature = (
             topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false
+            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -564,10 +568,11 @@ faces! {
             headers: Option<String>,
             tombstones: Option<String>,
             allow_nan: bool,
+            pace: Option<f64>,
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let options = TableSpec::new(options, key_format, keep_key, value_format)?;
+            let options = TableSpec::new(options, key_format, keep_key, value_format)?.at_pace(pace)?;
             let inner = slf.get().0.inner()?.clone();
             let with_schema = send_table::schema(&inner.source, value_format)?;
             let sending = send_table::send_later(inner, topic, data, &options, with_schema)?;

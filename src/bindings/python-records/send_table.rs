@@ -141,7 +141,7 @@ pub(crate) fn send<'py>(
         let within = producer.config().max_block;
         let topic = runtime::wait(py, producer.partitions(topic, within))?.map_err(errors::client)?;
         let bulk = Bulk::new(producer, &topic.name).map_err(errors::client)?;
-        let mut sender = TableSender::new(plan, batches, bulk).map_err(error)?;
+        let mut sender = TableSender::new(plan, batches, bulk).map_err(error)?.at_pace(spec.pace);
         runtime::step_by_step(py, |within| match sender.advance(within) {
             Ok(false) => None,
             Ok(true) => Some(Ok(())),
@@ -167,7 +167,7 @@ pub(crate) fn send_later(
     let (batches, mut plan) = read(data, spec)?;
     let (schema, mut batches) = (batches.schema(), batches.peekable());
     let records = with_schema.as_ref().map(|_| records(&inner.source, &topic)).transpose()?;
-    let waits = Arc::new(());
+    let (waits, pace) = (Arc::new(()), spec.pace);
     let failed = |_| SendError::Invalid("the thread that sent the table failed".to_owned());
     let sending = async move {
         let producer = inner.sender();
@@ -181,7 +181,7 @@ pub(crate) fn send_later(
         let (waited, shared, name) = (Arc::downgrade(&waits), inner.clone(), topic.name.clone());
         let thread = tokio::task::spawn_blocking(move || {
             let bulk = Bulk::new(shared.sender(), &name)?;
-            let mut sender = TableSender::new(plan, batches, bulk)?;
+            let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
             while !sender.advance(STEP)? {
                 if waited.strong_count() == 0 || runtime::running().is_none() {
                     break;

@@ -167,7 +167,7 @@ pub fn scan(error: ScanError) -> PyErr {
     let sentence = error.to_string();
     match error {
         ScanError::Invalid(_) => PyValueError::new_err(sentence),
-        ScanError::Gone { .. } | ScanError::Cut { .. } | ScanError::Removed { .. } => {
+        ScanError::Gone { .. } | ScanError::Cut { .. } | ScanError::Compacted { .. } | ScanError::Removed { .. } => {
             coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence)
         }
         ScanError::Read { .. } | ScanError::Store(_) => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),

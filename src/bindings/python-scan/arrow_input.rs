@@ -64,7 +64,7 @@ fn names(made: &Made) -> &[String] {
 }
 
 /// Returns the batches of an object with Arrow's PyCapsule interface.
-fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
+pub fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
     let wrong = |cause: ArrowError| {
         let kind = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyValueError::new_err(format!("data is {kind}, which is not a table: {cause}"))

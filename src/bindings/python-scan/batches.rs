@@ -162,6 +162,12 @@ impl NativeBatches {
         Ok(self.inner.get()?.reader.lock().has_lost_values())
     }
 
+    /// Whether compaction has removed an offset that was read.
+    #[getter]
+    fn has_gaps(&self) -> bool {
+        self.progress.has_gaps()
+    }
+
     /// The number of offsets that were read, and their total.
     #[getter]
     fn progress(&self) -> (u64, u64) {

@@ -15,12 +15,14 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, errors};
 use strandline_python_source::temporary::TemporaryDir;
+use strandline_scan::find::{Groups, OFFSETS_TOPIC};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
 use strandline_scan::{LogSource, Scan, ScanOptions, Source as _};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
 
+use crate::find::{Finished, NativeSearch};
 use crate::origin::Origin;
 use crate::scan::ScanArguments;
 use crate::scannable;
@@ -135,8 +137,33 @@ fn counted(count: usize, what: &str) -> String {
     format!("{} {what}{}", grouped(count as i64), if count == 1 { "" } else { "s" })
 }
 
+impl DataDir {
+    /// Returns the committed offsets of the groups; `None` for an object store, which has none.
+    fn groups(&self, py: Python<'_>) -> PyResult<Option<Groups>> {
+        let Logs::Dir(dir, _) = &**self.inner.get()? else { return Ok(None) };
+        let log = runtime::outside(py, || LogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
+        let Some((source, _)) = log else { return Ok(Some(Groups::default())) };
+        let groups = runtime::join(py, &mut runtime::apart(move || Groups::of_log(Arc::new(source)))?)?;
+        groups.map(Some).map_err(errors::scan)
+    }
+}
+
+crate::queryable!(DataDir);
+
 #[pymethods]
 impl DataDir {
+    /// Add a topic to a search.
+    fn _search(&self, py: Python<'_>, search: &NativeSearch, topic: String) -> PyResult<()> {
+        let topic = self.topic(py, topic)?;
+        let (origin, name) = topic.origin()?;
+        search.add(py, &origin, name)
+    }
+
+    /// Return the result of a search.
+    fn _found(&self, py: Python<'_>, search: &NativeSearch) -> PyResult<Finished> {
+        search.finish(|| self.groups(py))
+    }
+
     /// The folder, or the address of the object store.
     #[getter]
     fn path(&self) -> PyResult<&Path> {

@@ -12,8 +12,9 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_python_source::Source;
+use strandline_scan::formats::Catalog;
 use strandline_scan::store::StoreSource;
-use strandline_scan::{Binary, Form, LogSource, ValueSchemas};
+use strandline_scan::{Binary, Form, LogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
 
@@ -39,6 +40,26 @@ impl Origin<'_> {
             Origin::Logs(_, dir) => schemas(py, dir, form),
             Origin::Store(..) => store_schemas(form),
         }
+    }
+
+    /// Returns where the schemas are, if there are any.
+    pub(crate) fn catalog(&self) -> PyResult<Catalog> {
+        Ok(match self {
+            Origin::Cluster(source) => {
+                let (registry, runtime) = (source.registry().cloned(), runtime::handle()?.clone());
+                Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
+            }
+            Origin::Logs(_, dir) => {
+                let dir = dir.to_path_buf();
+                Arc::new(move |form| {
+                    let opened = ReadOnlyDir::open(RealFs::shared(), &dir)
+                        .and_then(|dir| LogSource::in_dir(&dir, SCHEMAS_TOPIC))
+                        .map_err(|error| ScanError::Store(error.to_string()))?;
+                    opened.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
+                })
+            }
+            Origin::Store(..) => Arc::new(|_| Ok(None)),
+        })
     }
 
     /// Returns how another process finds the topic.

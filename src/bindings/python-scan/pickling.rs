@@ -3,6 +3,7 @@
 //! A scan is stored as a dict of plain values: the address of its cluster or the path of its data dir, the options of
 //! its clients, and its [`ScanParts`]. Restoring it opens no connection; reading the first row does.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ use strandline_python_source::Source;
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape, Times,
-    ValueSchemas,
+    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Selection, Shape,
+    Times, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -35,7 +36,8 @@ const FORMAT: u32 = 1;
 
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
-    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times } = scan.parts();
+    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+        scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
     match place {
@@ -52,6 +54,11 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     }
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
+    let selected = |all: &Selection| {
+        let of = |it: &PartitionRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
+        ranges.iter().map(of).collect::<BTreeMap<_, _>>()
+    };
+    dict.set_item("selection", selection.as_ref().map(selected))?;
     let ranges = ranges.iter().map(|range| (range.partition, range.start, range.end));
     dict.set_item("ranges", PyList::new(py, ranges.collect::<Vec<_>>())?)?;
     let columns = PyList::empty(py);
@@ -70,6 +77,8 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     dict.set_item("schemas", shape.schemas.as_ref().map(|schemas| schemas.form() == Form::Debezium))?;
     let key = shape.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
     dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+    let key = shape.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
+    dict.set_item("key_json", key.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
     dict.set_item("binary", if auto { "auto" } else { shape.binary.name() })?;
     dict.set_item("errors", shape.on_error.name())?;
     dict.set_item("batch_rows", batch_rows)?;
@@ -91,6 +100,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let binary: String = item(dict, "binary")?;
     let errors: String = item(dict, "errors")?;
     let json: Option<Vec<u8>> = item(dict, "json")?;
+    let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let shape = Shape {
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
@@ -98,6 +108,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
         json: json.map(|bytes| schema(&bytes)).transpose().map_err(arrow)?.map(Arc::new),
         schemas: None,
         key_schemas: None,
+        key_json: key_json.map(|bytes| schema(&bytes)).transpose().map_err(arrow)?.map(|schema| schema.fields),
         inferred: Inferred::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
         binary: origin::layout(&binary)?,
         on_error: OnError::parse(&errors).map_err(errors::scan)?,
@@ -109,6 +120,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
     let mut parts = ScanParts {
         times: Times { start, end },
+        selection: optional(dict, "selection")?.map(Selection::new),
         topic: item(dict, "topic")?,
         topic_id,
         ranges: ranges.into_iter().map(|(partition, start, end)| PartitionRange { partition, start, end }).collect(),
@@ -175,6 +187,12 @@ fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &
     let missing = || PyValueError::new_err(format!("this is not a pickled scan: it lacks {name}"));
     let value = dict.get_item(name)?.ok_or_else(missing)?;
     value.extract().map_err(Into::into)
+}
+
+/// Returns an item that earlier versions did not store.
+fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Option<T>> {
+    let value = dict.get_item(name)?.filter(|value| !value.is_none());
+    value.map(|value| value.extract::<T>().map_err(Into::into)).transpose()
 }
 
 fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Decoding> {

@@ -86,6 +86,20 @@ pub fn parse(
     }
 }
 
+/// Parses the time `what`, in the forms of a position; an integer is milliseconds since 1970.
+pub fn time(origin: &Origin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
+    if convert::is_integer(given)? {
+        return convert::timestamp(given);
+    }
+    match parse(origin, (topic, None), given, what) {
+        Ok(Position::Time(timestamp)) => Ok(timestamp),
+        _ => Err(PyValueError::new_err(format!(
+            "{what} is {}: it must be a datetime or ISO 8601, or a timedelta or a duration back from now ('15m', '7d')",
+            given.repr()?
+        ))),
+    }
+}
+
 /// Parses a word or a duration; `None` for text that may be a time.
 fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
     match (text, text.parse::<i64>()) {

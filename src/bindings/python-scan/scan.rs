@@ -12,7 +12,7 @@ use arrow_schema::Schema;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyCapsule, PyDict, PyString};
+use pyo3::types::{PyBytes, PyCapsule, PyDict, PyString};
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
@@ -21,10 +21,11 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, convert, errors};
 use strandline_python_source as source;
 use strandline_python_source::Source;
+use strandline_scan::formats::{Catalog, Format, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, Position};
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
-use strandline_scan::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
+use strandline_scan::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Selection, Shape};
 
 use crate::batches::{NativeBatches, Warning};
 use crate::capsules::{self, SCHEMA, STREAM};
@@ -39,8 +40,8 @@ pub struct ScanArguments<'a, 'py> {
     pub end: Option<&'a Bound<'py, PyAny>>,
     pub partitions: Option<Vec<i32>>,
     pub columns: Option<&'a Bound<'py, PyAny>>,
-    pub key: &'a str,
-    pub value: &'a str,
+    pub key: Option<&'a str>,
+    pub value: Option<&'a str>,
     pub schema: Option<&'a Bound<'py, PyAny>>,
     pub binary: &'a str,
     pub errors: &'a str,
@@ -80,9 +81,16 @@ pub fn make<'py>(
         (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
         _ => None,
     };
+    let unnamed = Some(([given.key.is_none(), given.value.is_none()], origin.catalog()?));
     let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
-    let native =
-        NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new), least };
+    let native = NativeScan {
+        scan: Home::new("scan", scan),
+        auto,
+        place: origin.place(),
+        group: group.map(Arc::new),
+        least,
+        unnamed,
+    };
     names::scan::Scan.call(py, (native,))
 }
 
@@ -94,14 +102,15 @@ pub(crate) fn fix<'py>(
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Fixed> {
     let auto = given.binary == "auto";
+    let (key, value) = (for_reading(given.key.unwrap_or("binary")), for_reading(given.value.unwrap_or("binary")));
     let mut shape = Shape {
-        key: match given.key {
-            "schema" => Decoding::Binary,
-            key => decoding("key_format", key, "schema")?,
+        key: match key {
+            "auto" | "json" | "schema" => Decoding::Binary,
+            key => decoding("key_format", key, "json, schema, auto")?,
         },
-        value: match given.value {
-            "json" | "schema" | "debezium" => Decoding::Binary,
-            value => decoding("value_format", value, "json, schema, debezium")?,
+        value: match value {
+            "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
+            value => decoding("value_format", value, "json, schema, debezium, auto")?,
         },
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
@@ -110,7 +119,11 @@ pub(crate) fn fix<'py>(
     shape.columns.extend(given.tombstones.map(|name| (name, Column::Tombstone)));
     let open_start = if given.follows { Position::Latest } else { Position::Earliest };
     let read = (topic, given.partitions.as_deref());
-    let start = given.start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
+    // `latest` and `sql` fix their records first, and pass that scan as the start.
+    let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
+    let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
+    let start = given.start.filter(|_| base.is_none());
+    let start = start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
     let end = given.end.map_or(Ok(Position::Latest), |end| position::parse(origin, read, end, "end"))?;
     let options = ScanOptions {
         start: start.clone(),
@@ -130,7 +143,7 @@ pub(crate) fn fix<'py>(
         },
     };
     let columns = given.columns.map(columns).transpose()?;
-    let schema = match (given.value, given.schema) {
+    let schema = match (value, given.schema) {
         ("json", Some(schema)) => Some(parse_schema(schema)?),
         (_, None) => None,
         (value, Some(_)) => {
@@ -138,18 +151,23 @@ pub(crate) fn fix<'py>(
             return Err(PyValueError::new_err(sentence));
         }
     };
-    let schemas = match given.value {
+    let mut schemas = match value {
         "schema" => Some(origin.schemas(py, Form::Value)?),
         "debezium" => Some(origin.schemas(py, Form::Debezium)?),
         _ => None,
     };
-    let of_keys = (given.key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
-    let infer = given.value == "json" && schema.is_none();
+    let of_keys = (key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
+    let mut infer = value == "json" && schema.is_none();
+    let (has_json_keys, has_auto_keys, has_auto_values) = (key == "json", key == "auto", value == "auto");
+    let catalog = origin.catalog()?;
     let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
-    let source = open(py, origin, topic)?;
+    let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
-        let Resumed { scan, ahead, least } = position::resumed(&source, options, read_to_end)?;
+        let Resumed { scan, ahead, least } = match base {
+            Some(base) => Resumed { scan: base.read_with(options)?, ahead: Vec::new(), least: BTreeMap::new() },
+            None => position::resumed(&source, options, read_to_end)?,
+        };
         let as_given = columns;
         let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
@@ -160,6 +178,20 @@ pub(crate) fn fix<'py>(
             Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
             None => None,
         };
+        shape.key_schemas = key_schemas;
+        if has_json_keys {
+            shape.key_json = Some(sample()?.infer_json_key(Some(INFERRED_FROM))?);
+        } else if has_auto_keys {
+            shape = sample()?.auto_shape(shape, [true, false], &catalog, Some(INFERRED_FROM))?;
+        }
+        if has_auto_values {
+            match sample()?.format(Form::Value, &catalog, Some(INFERRED_FROM))? {
+                Format::Schema(found) => schemas = Some(found),
+                Format::Json => infer = true,
+                Format::Text => shape.value = Decoding::Utf8,
+                Format::Binary => {}
+            }
+        }
         let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
             Some(schemas) => scan.infer_schemas(schemas, rows),
             None => scan.infer_json(rows.unwrap_or(usize::MAX)),
@@ -185,7 +217,7 @@ pub(crate) fn fix<'py>(
         }
         let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
         let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
-        let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
+        let shape = Shape { json: json.map(Arc::new), schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
         shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
         Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead, least))
@@ -247,7 +279,7 @@ fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
 /// requests, and requests to the object store for remote records.
-fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
+pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
     let source = match origin {
         Origin::Cluster(source) => source,
         Origin::Logs(source, _) => return Ok(Arc::new((*source).clone())),
@@ -297,6 +329,8 @@ pub struct NativeScan {
     group: Option<Arc<StartGroup>>,
     /// See [`Resumed::least`].
     least: BTreeMap<i32, Offset>,
+    /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
+    unnamed: Option<([bool; 2], Catalog)>,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
@@ -310,6 +344,7 @@ impl NativeScan {
             place: self.place.clone(),
             group: None,
             least: self.least.clone(),
+            unnamed: self.unnamed.clone(),
         }
     }
 
@@ -438,6 +473,28 @@ impl NativeScan {
         self.reshaped(Shape { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
     }
 
+    /// The formats of its keys and its values.
+    #[getter]
+    fn formats(&self) -> PyResult<(&'static str, &'static str)> {
+        Ok(self.scan.get()?.shape().formats())
+    }
+
+    /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
+    fn displayed(&self, py: Python<'_>) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.clone();
+        let Some((parts, catalog)) = self.unnamed.clone() else { return Ok(self.with(scan)) };
+        let shown = runtime::join(py, &mut runtime::apart(move || scan.displayed(parts, &catalog))?)?;
+        Ok(NativeScan { unnamed: None, ..self.with(shown.map_err(errors::scan)?) })
+    }
+
+    /// Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
+    /// `before` is the time in milliseconds before which they were selected.
+    fn keeping(&self, offsets: BTreeMap<i32, Bound<'_, PyBytes>>, before: Option<i64>) -> PyResult<NativeScan> {
+        let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
+        let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
+        Ok(self.with(self.scan.get()?.with_selection(Selection::new(offsets.collect()), before)))
+    }
+
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
         self.reshaped(Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp]))
@@ -455,10 +512,10 @@ impl NativeScan {
         Ok(self.scan.get()?.shape().is_inferred())
     }
 
-    /// Whether its end is a time.
+    /// Its end in milliseconds since 1970, if it is a time.
     #[getter]
-    fn ends_at_time(&self) -> PyResult<bool> {
-        Ok(self.scan.get()?.parts().times.end.is_some())
+    fn end_time(&self) -> PyResult<Option<i64>> {
+        Ok(self.scan.get()?.parts().times.end)
     }
 
     /// The group at whose committed offsets the scan starts.
@@ -558,7 +615,14 @@ impl NativeScan {
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
         let (scan, place, auto) = pickling::read(py, state)?;
-        Ok(NativeScan { scan: Home::new("scan", scan), auto, place, group: None, least: BTreeMap::new() })
+        Ok(NativeScan {
+            scan: Home::new("scan", scan),
+            auto,
+            place,
+            group: None,
+            least: BTreeMap::new(),
+            unnamed: None,
+        })
     }
 }
 

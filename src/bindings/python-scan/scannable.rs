@@ -33,7 +33,8 @@ macro_rules! scannable {
             ///     `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
             /// key_format : str, default "binary"
             ///     The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
-            ///     "int32", "int64", "float32", "float64"). "schema" is as for `value_format`, in one column.
+            ///     "int32", "int64", "float32", "float64"). "json", "schema" and "auto" are as for `value_format`, in one
+            ///     column.
             /// value_format : str, default "binary"
             ///     Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
             ///     name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
@@ -41,7 +42,9 @@ macro_rules! scannable {
             ///     kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
             ///     Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             ///     "debezium" is for changes of a database in these formats: the row after the change, with the columns
-            ///     `op` and `source_time`.
+            ///     `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
+            ///     "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            ///     `Scan.value_format` says which.
             /// schema : pyarrow.Schema or similar, optional
             ///     The fields of the JSON values and their types. By default they are inferred from about a thousand
             ///     records at the beginning, the end and between.
@@ -129,8 +132,8 @@ macro_rules! scannable {
                     end,
                     partitions,
                     columns,
-                    key: strandline_python_runtime::either!(key_format, key)?.unwrap_or("binary"),
-                    value: strandline_python_runtime::either!(value_format, value)?.unwrap_or("binary"),
+                    key: strandline_python_runtime::either!(key_format, key)?,
+                    value: strandline_python_runtime::either!(value_format, value)?,
                     schema,
                     binary,
                     errors,
@@ -144,6 +147,48 @@ macro_rules! scannable {
                     follows: false,
                 };
                 scan::make(py, &origin, name, given)
+            }
+
+            /// Read the last record of each key as a table: the state that the topic describes, now or at a moment.
+            ///
+            /// In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
+            /// its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+            /// grows with the number of keys, and only the records that remain are decoded.
+            ///
+            /// It warns if retention or compaction has removed records that the result may need.
+            ///
+            /// Parameters
+            /// ----------
+            /// as_of : datetime, date, timedelta, str or int, optional
+            ///     Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
+            ///     milliseconds since 1970.
+            /// **options
+            ///     As in `scan`.
+            ///
+            /// Returns
+            /// -------
+            /// Scan
+            ///     If compaction replaces one of its records, reading it raises `OffsetOutOfRangeError`.
+            ///
+            /// Examples
+            /// --------
+            /// >>> from strandline import Cluster
+            /// >>> with Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         for item, value in [("tea", {"left": 5}), ("jam", {"left": 1}), ("tea", {"left": 4}), ("jam", None)]:
+            /// ...             _ = producer.send("stock", value, key=item)
+            /// ...     stock = cluster.topic("stock").latest(key_format="auto", value_format="auto")
+            /// ...     stock.select(["key", "left"]).to_polars().rows()
+            /// [('tea', 4)]
+            #[pyo3(signature = (as_of=None, **options))]
+            fn latest<'py>(
+                slf: &Bound<'py, Self>,
+                as_of: Option<&Bound<'py, PyAny>>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let (origin, name) = slf.get().origin()?;
+                let as_of = as_of.map(|as_of| $crate::position::time(&origin, name, as_of, "as_of")).transpose()?;
+                strandline_python_names::latest::latest.call(slf.py(), (slf, as_of, options))
             }
 
             /// Return the first rows of `scan`, which show themselves as a table with the types of its columns.

@@ -6,8 +6,8 @@ use arrow_schema::{DataType, Field};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_columns::encoder::is_uuid;
-use strandline_scan::TableOptions;
 use strandline_scan::plan::{Made, Placed, with_key};
+use strandline_scan::{Pace, TableOptions};
 
 /// The batches of a table or stream.
 pub type Batches = Box<dyn RecordBatchReader + Send>;
@@ -21,6 +21,8 @@ pub struct TableSpec {
     /// The format of the value.
     pub(crate) format: String,
     has_text_key: bool,
+    /// The speed of a replay.
+    pub pace: Option<Pace>,
 }
 
 impl TableSpec {
@@ -43,7 +45,18 @@ impl TableSpec {
         if keep {
             options.value = Made::RestAndKey;
         }
-        Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text" })
+        Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text", pace: None })
+    }
+
+    /// Checks the argument `pace`, and adds it.
+    pub fn at_pace(self, speed: Option<f64>) -> PyResult<TableSpec> {
+        let Some(speed) = speed else { return Ok(self) };
+        if self.options.timestamp.is_none() {
+            return Err(PyValueError::new_err("pace needs the times of the rows: name their column with timestamp="));
+        }
+        let wrong =
+            || PyValueError::new_err(format!("pace is {speed}: it must be above 0, such as 3600 for an hour a second"));
+        Ok(TableSpec { pace: Some(Pace::new(speed).ok_or_else(wrong)?), ..self })
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.

@@ -66,6 +66,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_scan::data_dir::{DataDir, DataDirTopic, open_log};
     #[pymodule_export]
+    use strandline_python_scan::find::NativeSearch;
+    #[pymodule_export]
     use strandline_python_scan::join::_join_types;
     #[pymodule_export]
     use strandline_python_scan::scan::NativeScan;
@@ -82,11 +84,21 @@ mod _strandline {
     }
 }
 
+/// Runs the query of `strandline sql` in DuckDB.
+fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Rows, String> {
+    let strandline_cli::Query { text, start, end, data_dir, options, limit } = query;
+    Python::attach(|py| {
+        let rows = strandline_python_names::sql::of_command.call(py, (text, start, end, data_dir, options, limit));
+        let rows = rows.and_then(|rows| strandline_python_scan::arrow_input::read(&rows));
+        rows.map_err(|error| error.value(py).to_string())
+    })
+}
+
 /// Runs the command line `argv` (program name first) with the GIL released, and returns its exit code.
 #[pyfunction]
 pub fn main(py: Python<'_>, argv: Vec<OsString>) -> i32 {
     py.detach(|| {
-        let code = strandline_cli::run(argv);
+        let code = strandline_cli::run_with(argv, Some(sql));
         // Rust's exit handler does not run inside an interpreter, so output that is still buffered would be lost. A
         // closed pipe is the reader's choice.
         let _ = std::io::stdout().flush();

@@ -114,7 +114,10 @@ impl ValueSchemas {
 
     /// Returns a schema. If it is not known yet, this blocks until the registry has answered, so it must not be called on
     /// the runtime's own threads.
-    pub(crate) fn get(&self, key: &SchemaKey) -> Result<Registered, RegistryError> {
+    ///
+    /// # Errors
+    /// The registry does not answer, or lacks the schema.
+    pub fn get(&self, key: &SchemaKey) -> Result<Registered, RegistryError> {
         if let Some(error) = self.missing.lock().get(key) {
             return Err(error.clone());
         }

@@ -36,6 +36,16 @@ pub enum ScanError {
         /// The log end offset now.
         log_end: Offset,
     },
+    /// Compaction removed records that were selected for the scan, because their keys have newer ones.
+    #[error(
+        "compaction replaced {records} of the selected records of topic {topic} before they were read: start a new scan"
+    )]
+    Compacted {
+        /// The topic.
+        topic: String,
+        /// The number of missing records.
+        records: u64,
+    },
     /// The log's files were deleted with their topic or their data dir.
     #[error("the log of {partition} does not exist any more: its topic or the data dir was deleted")]
     Removed {

@@ -14,7 +14,7 @@ use strandline_columns::{Inference, settled};
 use strandline_common::ids::Offset;
 
 use super::ScanError;
-use super::scan::{INFERRED_FROM, Scan, ScanOptions};
+use super::scan::{INFERRED_FROM, Scan};
 use super::schema::{Column, Inferred, OnError, Shape};
 use super::source::PartitionRange;
 
@@ -34,8 +34,7 @@ impl Scan {
         if !schema.fields().is_empty() {
             return Ok(schema);
         }
-        let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
-        let all = Scan::new(self.source.clone(), options)?.samples(rows.min(INFERRED_FROM) as u64);
+        let all = self.whole_topic()?.samples(rows.min(INFERRED_FROM) as u64);
         let schema = self.infer(&all, Inference::default(), 0)?;
         if schema.fields().is_empty() {
             own.iter().chain(&all).try_for_each(Scan::check_json)?;
@@ -67,15 +66,17 @@ impl Scan {
     /// # Errors
     /// The errors of [`Scan::infer_json`] and [`Scan::infer_schemas`].
     pub fn widened(&self) -> Result<Scan, ScanError> {
-        if let Some((schemas, _)) = &self.shape.key_schemas {
-            let key_schemas = Some((schemas.clone(), self.infer_key(schemas, None)?));
-            let shape = Shape { key_schemas, ..self.shape.clone() };
-            return match shape.inferred {
-                Inferred::No => self.with_shape(shape),
-                _ => self.with_shape(shape)?.widened_value(),
-            };
+        let mut shape = self.shape.clone();
+        if let Some((schemas, kind)) = &mut shape.key_schemas {
+            *kind = self.infer_key(schemas, None)?;
         }
-        self.widened_value()
+        if let Some(fields) = &mut shape.key_json {
+            *fields = self.infer_json_key(None)?;
+        }
+        match shape.inferred {
+            Inferred::No if shape.is_inferred() => self.with_shape(shape),
+            _ => self.with_shape(shape)?.widened_value(),
+        }
     }
 
     /// Infers the schema of all JSON values, in which the lists and objects of `kept` [stay](Inference::keep).
@@ -120,6 +121,9 @@ impl Scan {
         let share = (rows / filled.len().max(1) as u64).max(30);
         let some = |range: PartitionRange, most| self.within(&[range]).with_limit(most);
         let of_range = |range: &&PartitionRange| {
+            if let Some(parts) = self.selected_samples(**range, usize::try_from(share).unwrap_or(usize::MAX)) {
+                return parts.into_iter().map(|part| some(part, share)).collect();
+            }
             let PartitionRange { partition, start, end } = **range;
             if (end - start) as u64 <= share {
                 return vec![some(**range, share)];
@@ -165,8 +169,7 @@ impl Scan {
             })?,
         }
         if !seen.has_schema(self.topic(), rows.is_none())? {
-            let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
-            let all = Scan::new(self.source.clone(), options)?.samples(INFERRED_FROM as u64);
+            let all = self.whole_topic()?.samples(INFERRED_FROM as u64);
             all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
         }
         seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |look| match rows {

@@ -11,13 +11,16 @@
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
+//! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
+//! | `selection` | a scan of chosen offsets ([`Selection`]) |
+//! | [`find`] | searching topics for a text |
 //! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
 //! | [`store`] | topics in an object store as sources |
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`ScanParts`]) |
 //! | [`plan`] | the use of each table column in the records ([`TablePlan`]) |
 //! | `encode`, `objects` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
-//! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]) |
+//! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]), also at a [`Pace`] |
 //! | [`error`] | the errors |
 //!
 //! A chunk of uncompressed record batches becomes one buffer of the arrays without a copy: the bytes of a mapped
@@ -37,10 +40,14 @@ mod column;
 mod encode;
 mod error;
 mod fetch;
+pub mod find;
 pub mod follow;
+pub mod formats;
 mod headers;
 mod infer;
+mod json_keys;
 mod objects;
+mod pace;
 mod parallel;
 mod parts;
 pub mod plan;
@@ -49,6 +56,7 @@ mod reader;
 mod rows;
 pub mod scan;
 pub mod schema;
+mod selection;
 mod send;
 pub mod source;
 pub mod store;
@@ -59,12 +67,14 @@ mod untyped;
 pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;
 pub use follow::Follow;
+pub use pace::Pace;
 pub use parts::ScanParts;
 pub use plan::{TableOptions, TablePlan};
 pub use problems::Notices;
 pub use reader::{Progress, ScanReader};
 pub use scan::{Scan, ScanOptions};
 pub use schema::{Binary, Column, Decoding, Shape};
+pub use selection::Selection;
 pub use send::TableSender;
 pub use source::{Chunk, Cursor, LogSource, PartitionRange, Source};
 pub use stored::stored_schemas;

@@ -9,6 +9,7 @@ use strandline_common::ids::Uuid;
 use super::ScanError;
 use super::scan::Scan;
 use super::schema::{Column, Shape};
+use super::selection::Selection;
 use super::source::{PartitionRange, SharedSource};
 use super::times::Times;
 
@@ -31,6 +32,8 @@ pub struct ScanParts {
     pub read_committed: bool,
     /// The timestamps of the rows.
     pub times: Times,
+    /// The only offsets that have rows, if not all do.
+    pub selection: Option<Selection>,
 }
 
 impl Scan {
@@ -45,6 +48,7 @@ impl Scan {
             limit: self.limit,
             read_committed: self.read_committed,
             times: self.times,
+            selection: self.selection.clone(),
         }
     }
 
@@ -53,7 +57,8 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
     pub fn of_parts(source: SharedSource, parts: ScanParts) -> Result<Scan, ScanError> {
-        let ScanParts { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times } = parts;
+        let ScanParts { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+            parts;
         shape.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
@@ -71,7 +76,7 @@ impl Scan {
                                                    must ascend from at least 0"
             )));
         }
-        Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed, times, may_lack_rows: false })
+        Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed, times, selection, may_lack_rows: false })
     }
 
     /// Splits the scan into `count` scans with about the same number of offsets each, which together have its rows;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
@@ -21,6 +21,7 @@ use super::problems::Notices;
 use super::rows::{Finished, Rows};
 use super::scan::{BATCH_ROWS, Scan};
 use super::schema::{Binary, OnError, Shape};
+use super::selection::Selection;
 use super::source::{Cursor, PartitionRange, SharedSource};
 use super::times::Times;
 
@@ -101,11 +102,17 @@ impl Scan {
             left: self.limit.unwrap_or(u64::MAX),
             read_committed: self.read_committed,
             times: self.times,
+            selection: self.selection.clone(),
+            missing: self.selected_rows().unwrap_or(0),
             may_outgrow: false,
             failed: None,
             notices: Notices::default(),
             has_misfits: false,
-            progress: Arc::new(Progress { offsets: self.offsets(), done: AtomicU64::new(0) }),
+            progress: Arc::new(Progress {
+                offsets: self.offsets(),
+                done: AtomicU64::new(0),
+                has_gaps: AtomicBool::new(false),
+            }),
         }
     }
 
@@ -133,6 +140,15 @@ impl Scan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn count(&self) -> Result<u64, ScanError> {
+        if let Some(rows) = self.selected_rows() {
+            return Ok(rows.min(self.limit.unwrap_or(u64::MAX)));
+        }
+        if self.selection.is_some() {
+            return self
+                .with_shape(Shape::of(&[]))?
+                .reader()
+                .try_fold(0, |count, batch| Ok(count + batch?.num_rows() as u64));
+        }
         let mut reader = self.reader();
         let mut count = 0;
         while count < reader.left
@@ -166,12 +182,18 @@ impl Scan {
 pub struct Progress {
     offsets: u64,
     done: AtomicU64,
+    has_gaps: AtomicBool,
 }
 
 impl Progress {
     /// Returns the number of offsets in the scan, but no more than its limit.
     pub fn total(&self) -> u64 {
         self.offsets
+    }
+
+    /// Returns whether an offset so far had neither a record nor a marker, because compaction has removed it.
+    pub fn has_gaps(&self) -> bool {
+        self.has_gaps.load(Ordering::Relaxed)
     }
 
     /// Returns the number of offsets that were read.
@@ -210,6 +232,9 @@ pub struct ScanReader {
     left: u64,
     read_committed: bool,
     times: Times,
+    selection: Option<Selection>,
+    /// The number of selected rows that were not returned yet.
+    missing: u64,
     may_outgrow: bool,
     /// The error to return after the rows before it.
     failed: Option<ScanError>,
@@ -260,13 +285,19 @@ impl ScanReader {
         if self.ready.is_none() {
             self.ready = self.build()?;
         }
-        let Some(ready) = self.ready.take() else { return Ok(None) };
+        let Some(ready) = self.ready.take() else {
+            return match self.missing {
+                0 => Ok(None),
+                records => Err(ScanError::Compacted { topic: self.source.topic().to_owned(), records }),
+            };
+        };
         let most = self.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
         let rows = ready.num_rows().min(most);
         if rows < ready.num_rows() {
             self.ready = Some(ready.slice(rows, ready.num_rows() - rows));
         }
         self.left -= rows as u64;
+        self.missing = self.missing.saturating_sub(rows as u64);
         let batch = ready.slice(0, rows);
         if Arc::ptr_eq(&self.own, &self.schema) || self.own == self.schema {
             return Ok(Some(batch));
@@ -305,10 +336,10 @@ impl ScanReader {
 
     /// Converts the next chunks on this thread; returns `None` if they have no rows.
     fn collect(&mut self) -> Result<Option<Finished>, ScanError> {
-        let shape = self.shape.clone();
+        let (shape, selection) = (self.shape.clone(), self.selection.clone());
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
         let mut rows = Rows::new(&shape, self.own.clone(), most, self.may_outgrow);
-        rows.times = self.times;
+        (rows.times, rows.selection) = (self.times, selection.as_ref());
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
             && rows.bytes() < BATCH_BYTES
@@ -344,9 +375,10 @@ impl ScanReader {
             parts.push(part);
         }
         let (shape, schema, times, may_outgrow) = (&self.shape, &self.own, self.times, self.may_outgrow);
+        let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
             let mut rows = Rows::new(shape, schema.clone(), usize::MAX, may_outgrow);
-            rows.times = times;
+            (rows.times, rows.selection) = (times, selection);
             part.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
             rows.finish()
         }));
@@ -382,10 +414,17 @@ impl ScanReader {
             };
             let Some(chunk) = open.cursor.next()? else {
                 self.progress.done.fetch_add((open.range.end - open.at) as u64, Ordering::Relaxed);
+                self.progress.has_gaps.fetch_or(open.at < open.range.end, Ordering::Relaxed);
                 self.current = None;
                 continue;
             };
-            let end = super::source::last_batch_end(&chunk.batches).unwrap_or(open.at).clamp(open.at, open.range.end);
+            let (mut end, mut has_gaps) = (open.at, false);
+            for batch in batches(&chunk.batches).map_while(Result::ok) {
+                let is_thinned = batch.record_count() <= batch.last_offset_delta();
+                has_gaps |= end < open.range.end && (end < batch.base_offset() || is_thinned);
+                end = batch.next_offset().clamp(open.at, open.range.end);
+            }
+            self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
             self.progress.done.fetch_add((end - open.at) as u64, Ordering::Relaxed);
             open.at = end;
             return Ok(Some(Slice {

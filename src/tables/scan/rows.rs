@@ -19,8 +19,10 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 use super::ScanError;
 use super::column::ColumnBuilder;
 use super::headers::HeadersBuilder;
+use super::json_keys::JsonKeys;
 use super::problems::{Notices, Problems};
 use super::schema::{Column, Inferred, OnError, Shape};
+use super::selection::Selection;
 use super::times::Times;
 use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
@@ -51,6 +53,7 @@ pub(super) struct Rows<'a> {
     schemas: Option<(Vec<usize>, SchemaBuilder)>,
     /// The column of keys with a schema.
     keys: Option<SchemaBuilder>,
+    json_keys: Option<JsonKeys>,
     blocks: Vec<Buffer>,
     held: usize,
     /// Copied bytes, which become a block when the rows are finished.
@@ -59,6 +62,10 @@ pub(super) struct Rows<'a> {
     most: usize,
     /// The timestamps of the records that [`Rows::add`] takes.
     pub(super) times: Times,
+    /// The offsets that it takes, if not all.
+    pub(super) selection: Option<&'a Selection>,
+    /// Those of them in the current chunk that are still to come.
+    selected: Option<&'a [Offset]>,
 }
 
 /// The collected rows.
@@ -87,6 +94,7 @@ impl<'a> Rows<'a> {
             let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
             SchemaBuilder::new(schemas, Arc::new(wanted), Inferred::Types)
         });
+        let json_keys = shape.key_json.as_ref().filter(|_| has(Column::Key)).map(JsonKeys::new);
         Rows {
             shape,
             schema,
@@ -94,18 +102,22 @@ impl<'a> Rows<'a> {
             offsets: Vec::new(),
             timestamps: Vec::new(),
             timed: NullBufferBuilder::new(0),
-            key: (has(Column::Key) && keys.is_none()).then(|| ColumnBuilder::new(shape.key, shape.binary)),
+            key: (has(Column::Key) && keys.is_none() && json_keys.is_none())
+                .then(|| ColumnBuilder::new(shape.key, shape.binary)),
             value: has(Column::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
             headers: has(Column::Headers).then(HeadersBuilder::new),
             tombstones: has(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
             schemas,
             keys,
+            json_keys,
             blocks: Vec::new(),
             held: 0,
             gathered: Vec::new(),
             most,
             times: Times::default(),
+            selection: None,
+            selected: None,
         }
     }
 
@@ -136,6 +148,7 @@ impl<'a> Rows<'a> {
         let mut waiting: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
         let mut plain = false;
         let mut at = 0;
+        self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
         for batch in batches(bytes) {
             let batch = batch.map_err(wrong)?;
             let body = at + batch.size_in_bytes() - batch.body_bytes().len();
@@ -144,7 +157,9 @@ impl<'a> Rows<'a> {
                 Some(aborted) => aborted.drops(&batch).map_err(wrong)?,
                 None => false,
             };
-            let dropped = dropped || self.times.excludes(&batch);
+            let offsets = batch.base_offset()..batch.next_offset();
+            let is_unselected = self.selection.is_some_and(|it| it.within(partition.partition, &offsets).is_empty());
+            let dropped = dropped || is_unselected || self.times.excludes(&batch);
             if dropped || batch.is_control() || batch.last_offset() < range.start || batch.base_offset() >= range.end {
                 continue;
             }
@@ -233,8 +248,19 @@ impl<'a> Rows<'a> {
         let start = block.as_ptr() as usize;
         // The position of a slice of the block; both are in the same allocation, which has less than 4 GiB.
         let at = |piece: Option<&[u8]>| piece.map_or(0, |piece| (piece.as_ptr() as usize - start) as u32);
+        if let Some(selected) = &mut self.selected {
+            *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
+        }
         for record in batch.records(&block[body]) {
             let record = record?;
+            if let Some(selected) = &mut self.selected {
+                while selected.first().is_some_and(|offset| *offset < record.offset) {
+                    *selected = &selected[1..];
+                }
+                if selected.first() != Some(&record.offset) {
+                    continue;
+                }
+            }
             if !range.contains(&record.offset) || !self.times.contains(record.timestamp) {
                 continue;
             }
@@ -272,6 +298,9 @@ impl<'a> Rows<'a> {
         }
         if let Some(keys) = &mut self.keys {
             keys.push(record.key, record.headers);
+        }
+        if let Some(keys) = &mut self.json_keys {
+            keys.push(record.key);
         }
     }
 
@@ -340,6 +369,10 @@ impl<'a> Rows<'a> {
             problems.note("key", "what its schema says", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
+        }
+        if let Some(builder) = self.json_keys.take() {
+            let (column, has_misfits) = builder.finish(&mut problems, &mut notices)?;
+            (keys, misfits) = (Some(column), misfits || has_misfits);
         }
         let failed = match self.shape.on_error {
             OnError::Raise => self.first_failure(&problems),

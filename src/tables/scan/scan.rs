@@ -11,7 +11,9 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::units;
 
 use super::ScanError;
+use super::parts::ScanParts;
 use super::schema::Shape;
+use super::selection::Selection;
 use super::source::{PartitionRange, SharedSource};
 use super::times::{Search, Times};
 
@@ -36,7 +38,7 @@ pub enum Position {
 }
 
 impl Position {
-    fn time(&self) -> Option<Timestamp> {
+    pub(super) fn time(&self) -> Option<Timestamp> {
         if let Position::Time(timestamp) = self { Some(*timestamp) } else { None }
     }
 
@@ -91,6 +93,8 @@ pub struct Scan {
     pub(super) limit: Option<u64>,
     pub(super) read_committed: bool,
     pub(super) times: Times,
+    /// The only offsets that have rows, if not all do.
+    pub(super) selection: Option<Selection>,
     /// Whether records in its times may follow its last offsets.
     pub(super) may_lack_rows: bool,
 }
@@ -137,7 +141,7 @@ impl Scan {
             ranges.push(PartitionRange { partition: bound.partition, start: start.min(end), end });
         }
         let may_lack_rows = search.is_partial;
-        Ok(Scan { ranges, source, shape, batch_rows, limit, read_committed, times, may_lack_rows })
+        Ok(Scan { ranges, source, shape, batch_rows, limit, read_committed, times, selection: None, may_lack_rows })
     }
 
     /// Returns whether records before its end time may be missing, because a remote topic was not searched to its end.
@@ -172,6 +176,19 @@ impl Scan {
     pub fn with_shape(&self, shape: Shape) -> Result<Scan, ScanError> {
         shape.check()?;
         Ok(Scan { shape, ..self.clone() })
+    }
+
+    /// Returns the same records with the columns, the size of batches and the limit of these options.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::of_parts`].
+    pub fn read_with(&self, ScanOptions { shape, batch_rows, limit, .. }: ScanOptions) -> Result<Scan, ScanError> {
+        Scan::of_parts(self.source.clone(), ScanParts { shape, batch_rows, limit, ..self.parts() })
+    }
+
+    /// Returns the source of its records.
+    pub fn source(&self) -> &SharedSource {
+        &self.source
     }
 
     /// Returns the same scan with at most this many rows.

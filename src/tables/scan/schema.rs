@@ -195,7 +195,9 @@ pub struct Shape {
     pub schemas: Option<Arc<ValueSchemas>>,
     /// The schemas of the key, if it has any, and the type of its column.
     pub key_schemas: Option<(Arc<ValueSchemas>, DataType)>,
-    /// The origin of those fields.
+    /// The fields of the key, if it is a JSON object.
+    pub key_json: Option<Fields>,
+    /// The origin of the value's fields.
     pub inferred: Inferred,
     /// The memory layout of bytes and text.
     pub binary: Binary,
@@ -213,6 +215,7 @@ impl Default for Shape {
             json: None,
             schemas: None,
             key_schemas: None,
+            key_json: None,
             inferred: Inferred::No,
             binary: Binary::View,
             on_error: OnError::Raise,
@@ -299,7 +302,7 @@ impl Shape {
 
     /// Returns whether the types of columns were inferred from a sample.
     pub fn is_inferred(&self) -> bool {
-        self.inferred != Inferred::No || self.key_schemas.is_some()
+        self.inferred != Inferred::No || self.key_schemas.is_some() || self.key_json.is_some()
     }
 
     /// Returns the same shape with only these of its columns: fields that occur later are left out.
@@ -377,7 +380,7 @@ impl Shape {
     pub(super) fn key_type(&self) -> DataType {
         match &self.key_schemas {
             Some((_, kind)) => laid_out(kind, self.binary),
-            None => self.key.data_type(self.binary),
+            None => self.key_json.clone().map_or_else(|| self.key.data_type(self.binary), DataType::Struct),
         }
     }
 

@@ -16,6 +16,7 @@ use strandline_common::ids::Timestamp;
 
 use super::SendError;
 use super::encode::Rows;
+use super::pace::Pace;
 use super::plan::{Recipe, TablePlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
@@ -37,6 +38,7 @@ pub struct TableSender<'a, I> {
     sent: u64,
     ended: bool,
     oldest: Option<Timestamp>,
+    pace: Option<Pace>,
 }
 
 impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I> {
@@ -57,7 +59,23 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
             }
         }
         let clock = bulk.producer().network().connector().clock.clone();
-        Ok(TableSender { plan, batches, bulk, clock, batch: None, slice: None, sent: 0, ended: false, oldest: None })
+        Ok(TableSender {
+            plan,
+            batches,
+            bulk,
+            clock,
+            batch: None,
+            slice: None,
+            sent: 0,
+            ended: false,
+            oldest: None,
+            pace: None,
+        })
+    }
+
+    /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
+    pub fn at_pace(self, pace: Option<Pace>) -> TableSender<'a, I> {
+        TableSender { pace, ..self }
     }
 
     /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
@@ -145,7 +163,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         let topic = bulk.topic().clone();
         let mut now: Timestamp = clock.now();
         let mut failed: Option<ClientError> = None;
-        let start = *next;
+        let (start, mut wait) = (*next, Duration::ZERO);
         let stopped = rows.each(&self.plan, &topic, start, |row, made| {
             if row % LOOK_UP == LOOK_UP - 1 {
                 if row > start && clock.monotonic() >= deadline {
@@ -157,6 +175,12 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
             let number = first + row as u64;
             let sent = match made {
                 Ok(record) => {
+                    if let Some((pace, timestamp)) = self.pace.as_mut().zip(record.timestamp) {
+                        wait = pace.wait(timestamp, clock.monotonic());
+                        if !wait.is_zero() {
+                            return false;
+                        }
+                    }
                     self.oldest = self.oldest.into_iter().chain(record.timestamp).min();
                     let record = Record { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
@@ -174,6 +198,10 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         *next = stopped.map_err(|source| SendError::Data { row: first, source })?;
         if let Some(error) = failed {
             return Err(error.into());
+        }
+        if !wait.is_zero() {
+            let wait = wait.min(deadline.saturating_sub(clock.monotonic()));
+            bulk.producer().network().connector().runtime.block_on(async { clock.sleep(wait).await });
         }
         if *next == rows.count() {
             self.sent += rows.count() as u64;

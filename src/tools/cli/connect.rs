@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
 use strandline_admin::Admin;
@@ -12,7 +13,10 @@ use strandline_common::transport::Tcp;
 use strandline_config::adopt::{Adopted, Origin, adopt, is_for_registry};
 use strandline_config::{Scope, Values, find, properties};
 use strandline_network::notices::Notices;
+use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
+use strandline_scan::ValueSchemas;
+use strandline_scan::formats::Catalog;
 use strandline_security::{Secret, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -78,6 +82,30 @@ impl Connect {
         let settings = Settings::of(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
         settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
         Ok(settings)
+    }
+
+    /// Returns the schemas in the registry that [`Connect::registry`] finds.
+    pub(super) fn catalog(&self, url: Option<&str>, connector: &Connector) -> Result<Catalog, Failure> {
+        let client =
+            |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
+        let (registry, runtime) = (self.registry(url)?.map(client), connector.runtime.clone());
+        Ok(Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form)))))
+    }
+
+    /// Returns the configs for a client in Python; a later one replaces an earlier one.
+    pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
+        let file = self.file()?;
+        file.notices.iter().for_each(|notice| eprintln!("strandline: {notice}"));
+        let own = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
+        let mut pairs: Vec<_> = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let of_file =
+            file.pairs.into_iter().filter(|(key, _)| find(Scope::Admin, key).is_some() || is_for_registry(key));
+        pairs.extend(of_file.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
+        pairs.extend(self.bootstrap_server.clone().map(|servers| ("bootstrap.servers".to_owned(), servers)));
+        for config in &self.client_configs {
+            pairs.push(pair("-X", config.reveal()).map(|(key, value)| (key.to_owned(), value))?);
+        }
+        Ok(pairs)
     }
 
     /// Returns the configs in the file of --command-config.

@@ -1,5 +1,5 @@
 //! The command line: `strandline serve | init | format | console | cluster | topics | groups | transactions | users | acls |
-//! quotas | tokens | produce | load | consume | scan | snapshot | restore | verify | doctor | dump-log`.
+//! quotas | tokens | produce | load | consume | scan | sql | find | snapshot | restore | verify | doctor | dump-log`.
 //!
 //! Each command has one file. [`run`] is the whole program: the binary calls it, and so does the Python package's
 //! `strandline` script. Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for a
@@ -14,6 +14,7 @@ mod consume;
 mod doctor;
 mod dump_log;
 mod escape;
+mod find;
 mod format;
 mod groups;
 mod init;
@@ -33,8 +34,10 @@ mod rows;
 mod scan;
 mod serve;
 mod snapshot;
+mod sql;
 mod table;
 mod tokens;
+mod topic_list;
 mod topics;
 mod transactions;
 mod users;
@@ -44,6 +47,8 @@ use std::ffi::OsString;
 use std::fmt;
 
 use clap::{Args, Parser, Subcommand};
+
+pub use sql::{Engine, Query, Rows};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -95,6 +100,10 @@ enum Command {
     Consume(consume::Consume),
     /// Write a topic as a table to stdout: aligned, as JSON, CSV, Arrow or Parquet
     Scan(scan::ScanTopic),
+    /// Run SQL on topics, and write the result as scan does (comes with the Python package)
+    Sql(sql::Sql),
+    /// Search all topics for a text, and show which groups have read each record
+    Find(find::Find),
     /// Write a snapshot of any Kafka cluster: a backup, or a fixture for tests
     Snapshot(snapshot::Snapshot),
     /// Make a data dir of a snapshot, also as of an earlier moment
@@ -126,11 +135,16 @@ impl<E: fmt::Display> From<E> for Failure {
 
 /// Runs the command in `args` (program name first) and returns the exit code.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
-    let args = args.into_iter().collect();
-    os::with_large_stack(|| parse_and_run(args))
+    run_with(args, None)
 }
 
-fn parse_and_run(args: Vec<OsString>) -> i32 {
+/// Like [`run`], with the engine for `strandline sql`.
+pub fn run_with(args: impl IntoIterator<Item = OsString>, engine: Option<Engine>) -> i32 {
+    let args = args.into_iter().collect();
+    os::with_large_stack(|| parse_and_run(args, engine))
+}
+
+fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => {
@@ -158,6 +172,8 @@ fn parse_and_run(args: Vec<OsString>) -> i32 {
         Command::Load(load) => load.run(),
         Command::Consume(consume) => consume.run(),
         Command::Scan(scan) => scan.run(),
+        Command::Sql(sql) => sql.run(engine),
+        Command::Find(find) => find.run(),
         Command::Snapshot(snapshot) => snapshot.run(),
         Command::Restore(restore) => restore.run(),
         Command::Verify(verify) => verify.run(),

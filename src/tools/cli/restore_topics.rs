@@ -37,6 +37,14 @@ pub(super) struct StoreArgs {
 }
 
 impl StoreArgs {
+    /// Returns the options by the names of Python's `open_log`.
+    pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
+        let id = self.cluster_id.clone().map(|id| ("cluster_id".to_owned(), id));
+        let given =
+            self.options.iter().map(|it| pair("--store-option", it).map(|(name, value)| (name.to_owned(), value)));
+        given.chain(id.map(Ok)).collect()
+    }
+
     /// Lists the topics in the store at `url`.
     pub(super) async fn list(&self, url: &str) -> Result<StoredTopics, Failure> {
         Ok(StoredTopics::list(url, &store_options(&self.options)?, self.cluster_id.as_deref()).await?)

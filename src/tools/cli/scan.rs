@@ -9,6 +9,8 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use arrow_array::RecordBatch;
+use arrow_schema::SchemaRef;
 use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
 use strandline_client::Connector;
@@ -20,11 +22,14 @@ use strandline_config::Scope;
 use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
+use strandline_scan::formats::{Catalog, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, Position};
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
-use strandline_scan::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
+use strandline_scan::{
+    Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, Shape, ValueSchemas,
+};
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -33,7 +38,7 @@ use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
 
 /// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
-const TABLE_ROWS: u64 = 100;
+pub(super) const TABLE_ROWS: u64 = 100;
 
 #[derive(Debug, Args)]
 #[command(
@@ -65,13 +70,14 @@ pub(super) struct ScanTopic {
     /// NAME=COLUMN renames one
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// Format of the key: binary, text, int16, int32, int64, float32, float64, or schema
-    #[arg(long, value_name = "KIND", default_value = "binary")]
-    key: String,
-    /// Format of the value: as --key, or json, an object whose fields become columns; schema, for values with a schema
-    /// in a registry; debezium, for changes of a database
-    #[arg(long, value_name = "KIND", default_value = "binary")]
-    value: String,
+    /// Format of the key: binary, text, int16, int32, int64, float32, float64, json, schema, or auto, the first of
+    /// schema, json, text and binary that fits [default: auto for a table, otherwise binary]
+    #[arg(long, value_name = "KIND")]
+    key: Option<String>,
+    /// Format of the value: as --key. With json and with schema (also called avro or protobuf), each field becomes a
+    /// column; debezium is for changes of a database
+    #[arg(long, value_name = "KIND")]
+    value: Option<String>,
     /// URL of the schema registry [default: schema.registry.url of the client configs]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
@@ -117,8 +123,19 @@ pub(super) enum Format {
     Parquet,
 }
 
+impl Format {
+    /// Checks that stdout can take it.
+    pub(super) fn check(self) -> Result<(), Failure> {
+        if self == Format::Arrow && std::io::stdout().is_terminal() {
+            let sentence = "--format arrow cannot be written to a terminal: send it to a file or a program";
+            return Err(Failure::Sentence(sentence.to_owned()));
+        }
+        Ok(())
+    }
+}
+
 /// Parses the value of `--format`.
-fn format(text: &str) -> Result<Format, String> {
+pub(super) fn format(text: &str) -> Result<Format, String> {
     match text {
         "table" => Ok(Format::Table),
         "json" => Ok(Format::Json),
@@ -131,10 +148,7 @@ fn format(text: &str) -> Result<Format, String> {
 
 impl ScanTopic {
     pub(super) fn run(self) -> Result<(), Failure> {
-        if self.format == Format::Arrow && std::io::stdout().is_terminal() {
-            let sentence = "--format arrow cannot be written to a terminal: send it to a file or a program";
-            return Err(Failure::Sentence(sentence.to_owned()));
-        }
+        self.format.check()?;
         // Invalid options are reported before any request is sent.
         let now = SystemClock::shared().now();
         let options = self.options(now)?;
@@ -157,33 +171,40 @@ impl ScanTopic {
                 topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
                 let source =
                     StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
-                self.write(Arc::new(source), options, schemas)
+                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as Catalog))
             });
         }
         if let Some(dir) = &self.data_dir {
             let opened = ReadOnlyDir::open(RealFs::shared(), dir)?;
             let schemas = self.schemas(|form| in_dir(&opened, form))?;
-            return self.write(self.topic_in(&opened)?, options, schemas);
+            return self.write(self.topic_in(&opened)?, options, schemas, &catalog_in(&opened));
         }
         let values = self.connect.values(Scope::Admin, &[])?;
         connect::run_outside(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
             let source = Arc::new(FetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
-            let done = schemas.and_then(|schemas| self.write(source, options, schemas));
+            let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
+            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?));
             admin.close();
             done
         })
     }
 
+    /// Returns the formats of keys and values; `binary` for one that is not named.
+    fn formats(&self) -> [&str; 2] {
+        [&self.key, &self.value].map(|name| for_reading(name.as_deref().unwrap_or("binary")))
+    }
+
     /// Returns the schemas of keys and values, if they have any.
     fn schemas(&self, of: impl Fn(Form) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
-        let value = match self.value.as_str() {
+        let [key, value] = self.formats();
+        let value = match value {
             "schema" => Some(of(Form::Value)?),
             "debezium" => Some(of(Form::Debezium)?),
             _ => None,
         };
-        Ok(Schemas { key: (self.key == "schema").then(|| of(Form::Key)).transpose()?, value })
+        Ok(Schemas { key: (key == "schema").then(|| of(Form::Key)).transpose()?, value })
     }
 
     /// Returns the schemas in a registry.
@@ -213,13 +234,14 @@ impl ScanTopic {
     }
 
     fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {
+        let [key, value] = self.formats();
         let shape = Shape {
-            key: match self.key.as_str() {
-                "schema" => Decoding::Binary,
+            key: match key {
+                "auto" | "json" | "schema" => Decoding::Binary,
                 key => Decoding::parse("--key", key)?,
             },
-            value: match self.value.as_str() {
-                "json" | "schema" | "debezium" => Decoding::Binary,
+            value: match value {
+                "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
                 value => Decoding::parse("--value", value)?,
             },
             // Most programs that read Arrow's files can process this layout, but not views.
@@ -238,7 +260,13 @@ impl ScanTopic {
         })
     }
 
-    fn write(&self, source: SharedSource, options: ScanOptions, schemas: Schemas) -> Result<(), Failure> {
+    fn write(
+        &self,
+        source: SharedSource,
+        options: ScanOptions,
+        schemas: Schemas,
+        catalog: &Catalog,
+    ) -> Result<(), Failure> {
         let shape = options.shape.clone();
         let scan = Scan::searching(source, options, self.read_to_end)?;
         if scan.may_lack_rows() {
@@ -248,7 +276,8 @@ impl ScanTopic {
         let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let scan = most.map_or(scan.clone(), |most| scan.with_limit(most + 1));
         // Rows that were written cannot be changed, so the columns are inferred from all records.
-        let json = match (self.value.as_str(), &schemas.value) {
+        let [key, value] = self.formats();
+        let json = match (value, &schemas.value) {
             (_, Some(schemas)) => Some(Arc::new(scan.infer_schemas(schemas, None)?)),
             ("json", None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
             _ => None,
@@ -260,27 +289,58 @@ impl ScanTopic {
         let columns: Option<Vec<(String, String)>> =
             self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect());
         let inferred = if json.is_some() { Inferred::Fields } else { Inferred::No };
-        let shape = Shape { json, schemas: schemas.value, key_schemas, inferred, ..shape };
-        let scan = scan.with_shape(shape.choose(columns.as_deref())?)?;
-        let mut output = Output::stdout();
-        let mut rows = RowWriter::new(self.format, &scan.schema(), most);
-        let mut reader = scan.reader();
-        let done = loop {
-            match reader.next_batch() {
-                Ok(Some(batch)) => rows.write(&mut output, &batch)?,
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
+        let key_json = (key == "json").then(|| scan.infer_json_key(None)).transpose()?;
+        let shape = Shape { json, schemas: schemas.value, key_schemas, key_json, inferred, ..shape };
+        let mut shape = scan.auto_shape(shape, [key == "auto", value == "auto"], catalog, None)?;
+        if self.format == Format::Table {
+            match scan.auto_shape(shape.clone(), [self.key.is_none(), self.value.is_none()], catalog, None) {
+                Ok(for_people) => shape = for_people,
+                Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
+                    eprintln!("strandline: the table has bytes, because they cannot be decoded: {error}");
+                }
+                // The reader reports it after the rows before it.
+                Err(_) => {}
             }
-        };
-        // The rows before a record that cannot be read are still written. With its footer, Parquet would look complete.
-        let more = (done.is_ok() || self.format != Format::Parquet) && rows.finish(&mut output)?;
-        output.flush()?;
-        done?;
-        if more {
-            eprintln!("strandline: these are the first {TABLE_ROWS} rows; --limit N for more, or another --format");
         }
-        Ok(())
+        let scan = scan.with_shape(shape.choose(columns.as_deref())?)?;
+        let mut reader = scan.reader();
+        print(self.format, &scan.schema(), most, std::iter::from_fn(|| reader.next_batch().transpose()))
     }
+}
+
+/// Writes rows to stdout; a table has at most `most` of them.
+pub(super) fn print<E: std::fmt::Display>(
+    format: Format,
+    schema: &SchemaRef,
+    most: Option<u64>,
+    mut batches: impl Iterator<Item = Result<RecordBatch, E>>,
+) -> Result<(), Failure> {
+    let mut output = Output::stdout();
+    let mut rows = RowWriter::new(format, schema, most);
+    let done = loop {
+        match batches.next() {
+            Some(Ok(batch)) => rows.write(&mut output, &batch)?,
+            None => break Ok(()),
+            Some(Err(error)) => break Err(error),
+        }
+    };
+    // The rows before a record that cannot be read are still written. With its footer, Parquet would look complete.
+    let more = (done.is_ok() || format != Format::Parquet) && rows.finish(&mut output)?;
+    output.flush()?;
+    done?;
+    if more {
+        eprintln!("strandline: these are the first {TABLE_ROWS} rows; --limit N for more, or another --format");
+    }
+    Ok(())
+}
+
+/// Returns the schemas in a data dir.
+pub(super) fn catalog_in(dir: &ReadOnlyDir) -> Catalog {
+    let log = LogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
+    Arc::new(move |form| {
+        let log = log.clone().map_err(ScanError::Store)?;
+        log.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
+    })
 }
 
 /// The schemas of keys and values, if they have any.
@@ -310,7 +370,7 @@ fn named(text: &str) -> (String, String) {
 }
 
 /// Parses the value of `--start` or `--end`.
-fn position(option: &str, text: &str, now: Timestamp) -> Result<Position, String> {
+pub(super) fn position(option: &str, text: &str, now: Timestamp) -> Result<Position, String> {
     let by_partition = || {
         let pairs = text.split(',').map(|pair| {
             let (index, offset) = pair.split_once(':')?;

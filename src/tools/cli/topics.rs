@@ -47,6 +47,12 @@ enum Action {
         /// Include Kafka's internal topics
         #[arg(long)]
         internal: bool,
+        /// Also show the number of records, the size, and the formats of keys and values
+        #[arg(short = 'l', long)]
+        long: bool,
+        /// URL of the schema registry, for those formats [default: schema.registry.url of the client configs]
+        #[arg(long, value_name = "URL", requires = "long")]
+        schema_registry: Option<String>,
     },
     /// Create a topic
     Create {
@@ -124,7 +130,11 @@ impl Topics {
 
     async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {
         match &self.action {
-            Action::List { internal } => list(admin, *internal).await?.write(output, self.json),
+            Action::List { internal, long: false, .. } => list(admin, *internal).await?.write(output, self.json),
+            Action::List { internal, schema_registry, .. } => {
+                let catalog = self.connect.catalog(schema_registry.as_deref(), admin.network().connector())?;
+                super::topic_list::long(admin, *internal, &catalog, self.json).await?.write(output, self.json)
+            }
             Action::Describe { names } => self.describe(admin, names, output).await,
             Action::Offsets { name, time } => self.offsets(admin, name, time).await?.write(output, self.json),
             Action::Create { name, partitions, replication_factor, configs, if_not_exists } => {
@@ -306,7 +316,7 @@ pub(super) fn each<K, T>(results: Each<K, T>, mut done: impl FnMut(K, T)) -> Res
     if all_well { Ok(()) } else { Err(Failure::Reported) }
 }
 
-fn replication(topic: &TopicView) -> usize {
+pub(super) fn replication(topic: &TopicView) -> usize {
     topic.partitions.first().map_or(0, |partition| partition.replicas.len())
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strandline_client::ClientError;
 use strandline_protocol::ErrorCode;
+use strandline_scan::ScanError;
 
 use super::Options;
 
@@ -65,6 +66,16 @@ impl From<ClientError> for Problem {
             _ => StatusCode::BAD_GATEWAY,
         };
         Problem { status, sentence: error.to_string() }
+    }
+}
+
+impl From<ScanError> for Problem {
+    fn from(error: ScanError) -> Problem {
+        match error {
+            ScanError::Client(error) => error.into(),
+            ScanError::Invalid(sentence) => Problem::invalid(sentence),
+            error => Problem { status: StatusCode::BAD_GATEWAY, sentence: error.to_string() },
+        }
     }
 }
 

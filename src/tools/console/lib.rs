@@ -10,6 +10,7 @@
 //! | `/api/brokers` | each broker with its partitions and disks | `brokers` |
 //! | `/api/topics`, `/api/topics/{name}`, `.../partitions`, `.../configs` | topics | `topics`, `partitions`, `configs` |
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
+//! | `/api/find` | the records of all topics that contain a text | `find` |
 //! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
 //! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag`, `pipelines` |
 //! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
@@ -28,6 +29,7 @@ pub mod clients;
 mod cluster;
 mod configs;
 pub mod control;
+mod find;
 mod groups;
 pub mod http;
 mod lag;
@@ -53,6 +55,8 @@ use axum::routing::get;
 use strandline_admin::Admin;
 use strandline_client::{self as client, ClientError};
 use strandline_registry::client::RegistryClient;
+use strandline_scan::ValueSchemas;
+use strandline_scan::formats::Catalog;
 
 use answer::Problem;
 use clients::PushedMetrics;
@@ -93,6 +97,12 @@ impl Console {
         &self.admin
     }
 
+    /// Returns the schemas in its registry.
+    fn catalog(&self) -> Catalog {
+        let (registry, runtime) = (self.options.registry.clone(), self.admin.network().connector().runtime.clone());
+        Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
+    }
+
     /// Waits for a request to the cluster, but not longer than [`PATIENCE`].
     async fn ask<T>(&self, asking: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
         tokio::select! {
@@ -122,6 +132,7 @@ fn pages(console: Arc<Console>) -> Router {
         .route("/topics/{name}/records", get(records::get))
         .route("/topics/{name}/record", get(records::one::get))
         .route("/topics/{name}/export", get(records::export::get))
+        .route("/find", get(find::get))
         .route("/clients", get(clients::list))
         .route("/clients/{instance}", get(clients::get))
         .route("/groups", get(groups::list))

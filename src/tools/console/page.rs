@@ -19,6 +19,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/table.js", SCRIPT, include_str!("page/table.js")),
     ("/topics.js", SCRIPT, include_str!("page/topics.js")),
     ("/records.js", SCRIPT, include_str!("page/records.js")),
+    ("/find.js", SCRIPT, include_str!("page/find.js")),
     ("/record.js", SCRIPT, include_str!("page/record.js")),
     ("/clients.js", SCRIPT, include_str!("page/clients.js")),
     ("/subjects.js", SCRIPT, include_str!("page/subjects.js")),

@@ -110,6 +110,25 @@ def test_a_topic_of_a_million_records_is_read_in_pages(page: Page, million: sl.T
 
 
 @pytest.mark.peer
+def test_a_person_finds_a_record_in_all_topics(browser: webdriver.Chrome) -> None:
+    with sl.Cluster() as cluster, cluster.console() as console:
+        with cluster.producer() as producer:
+            producer.send("orders", f"4711 {MARKUP}").result()
+            producer.send("parcels", "packed", key="4711").result()
+        cluster.admin().alter_offsets("mailer", {("parcels", 0): 0})
+        page = Page(browser, console.url)
+        page.open()
+        page.click("Find")
+        page.see("Find a record")
+        page.write("Text in key, value or headers", "4711")
+        page.see("2 matches in 2 topics")
+        found = [(row[1], row[5], row[8]) for row in page.rows("Hits")]
+        assert found == [("orders", f"4711 {MARKUP}", ""), ("parcels", "packed", "mailer")]
+        page.click("0")
+        page.see("Partition 0, offset 0")
+
+
+@pytest.mark.peer
 def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("followed", partitions=2, retention_ms=-1)
     with cluster.producer() as producer:

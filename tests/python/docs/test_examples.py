@@ -68,8 +68,8 @@ class Terminals:
         self.ports = ports
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         path = f"{strandline_binary().parent}:{os.environ['PATH']}"
-        # Only the command of the Python package can run pipelines.
-        self.python_command = f"{sys.executable} -m strandline run "
+        # Only the command of the Python package can run pipelines and SQL.
+        self.python_command = f"{sys.executable} -m strandline "
         self.variables = {**os.environ, "PATH": path, "no_proxy": "127.0.0.1"}
 
     def run(self, command: str) -> str:
@@ -80,7 +80,7 @@ class Terminals:
             command += " --listen 127.0.0.1:9092"
         if "strandline init" in command:
             command += " --port 9092"
-        command = self.ports.replace(command).replace("strandline run ", self.python_command)
+        command = re.sub(r"strandline (?=run |sql )", lambda _: self.python_command, self.ports.replace(command))
         if server := re.search(r"strandline (serve|console)", command):
             return self.start(server[1], command)
         ran = subprocess.run(

@@ -4,8 +4,24 @@
 /// the connection to the cluster.
 macro_rules! creates_clients {
     ($class:ident) => {
+        strandline_python_scan::queryable!($class);
+
         #[pymethods]
         impl $class {
+            /// Add a topic to a search.
+            fn _search(&self, py: Python<'_>, search: &strandline_python_scan::find::NativeSearch, topic: &str) -> PyResult<()> {
+                search.add(py, &strandline_python_scan::origin::Origin::Cluster(self.source()?), topic)
+            }
+
+            /// Return the result of a search.
+            fn _found(
+                &self,
+                py: Python<'_>,
+                search: &strandline_python_scan::find::NativeSearch,
+            ) -> PyResult<strandline_python_scan::find::Finished> {
+                search.finish_in(py, self.source()?)
+            }
+
             /// Create a topic and return it. When this returns, every reachable broker of this package knows the topic.
             ///
             /// Parameters

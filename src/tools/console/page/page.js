@@ -6,6 +6,7 @@ import { api, counted, every, h, report } from "./dom.js";
 import { moveByArrows } from "./table.js";
 import { showBrokers } from "./brokers.js";
 import { showClient, showClients } from "./clients.js";
+import { showFind } from "./find.js";
 import { showGroup, showGroups } from "./groups.js";
 import { showRecords } from "./records.js";
 import { showSubject, showSubjects } from "./subjects.js";
@@ -17,6 +18,7 @@ const VIEWS = [
   [["topics", ":"], showRecords],
   [["topics", ":", "partitions"], showPartitions],
   [["topics", ":", "configs"], showConfigs],
+  [["find"], showFind],
   [["groups"], showGroups],
   [["groups", ":"], showGroup],
   [["brokers"], showBrokers],

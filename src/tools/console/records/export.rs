@@ -104,7 +104,17 @@ impl Export {
             );
             return Err(Problem::failed(sentence));
         }
-        Ok((Reader::new(console, topic, plan.order, Filter::new(search)?, WHOLE, plan.lanes), plan.rest))
+        Ok((
+            Reader::new(
+                console,
+                topic,
+                plan.order,
+                Filter::new(search, &topic.name, console.catalog())?,
+                WHOLE,
+                plan.lanes,
+            ),
+            plan.rest,
+        ))
     }
 
     /// Returns the next lines; `None` at the end.

@@ -1,43 +1,34 @@
 //! Which records match a search: by their key, by a text in them, or by both.
 
-use regex::bytes::{Regex, RegexBuilder};
 use strandline_record::RecordView;
+use strandline_scan::find::{Decoder, Matcher};
+use strandline_scan::formats::Catalog;
 
-use super::{Search, escapes};
+use super::Search;
 use crate::answer::Problem;
 
 /// The filter of a search.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Filter {
     key: Option<Vec<u8>>,
-    text: Option<Regex>,
+    text: Option<Matcher>,
+    decoder: Decoder,
 }
 
 impl Filter {
-    /// Returns the filter of `search`.
+    /// Returns the filter of `search` in a topic.
     ///
     /// # Errors
     /// The text is too long.
-    pub(super) fn new(search: &Search) -> Result<Filter, Problem> {
-        let regex = |text: &String| {
-            let built = RegexBuilder::new(&escapes::pattern(text)).case_insensitive(true).build();
-            built.map_err(|_| Problem::invalid("text is too long to search for"))
-        };
-        let text = search.text.as_ref().filter(|text| !text.is_empty());
-        Ok(Filter { key: search.key.as_ref().map(|key| key.clone().into_bytes()), text: text.map(regex).transpose()? })
+    pub(super) fn new(search: &Search, topic: &str, catalog: Catalog) -> Result<Filter, Problem> {
+        let text = search.text.as_deref().filter(|text| !text.is_empty()).map(Matcher::new).transpose()?;
+        Ok(Filter { key: search.key.clone().map(String::into_bytes), text, decoder: Decoder::new(topic, catalog) })
     }
 
-    /// Returns whether a record has the key, and contains the text in its key, its value or a header.
+    /// Returns whether a record has the key, and contains the text. This may block until the registry has answered.
     pub(super) fn matches(&self, record: &RecordView<'_>) -> bool {
-        if self.key.as_ref().is_some_and(|key| record.key != Some(key)) {
-            return false;
-        }
-        self.text.as_ref().is_none_or(|text| {
-            let has_text = |bytes: Option<&[u8]>| bytes.is_some_and(|bytes| text.is_match(bytes));
-            has_text(record.value)
-                || has_text(record.key)
-                || record.headers.clone().any(|header| has_text(Some(header.key)) || has_text(header.value))
-        })
+        self.key.as_ref().is_none_or(|key| record.key == Some(key))
+            && self.text.as_ref().is_none_or(|text| text.matches(record, &self.decoder))
     }
 }
 
@@ -57,7 +48,7 @@ mod tests {
         let record = body.iter().next().unwrap().unwrap();
         let matches = |key: Option<&str>, text: Option<&str>| {
             let search = Search { key: key.map(Into::into), text: text.map(Into::into), ..Search::default() };
-            Filter::new(&search).unwrap().matches(&record)
+            Filter::new(&search, "flights", std::sync::Arc::new(|_| Ok(None))).unwrap().matches(&record)
         };
         for text in ["k\u{f6}ln (", "ua", "TRACE", "abc-1", ""] {
             assert!(matches(None, Some(text)), "{text}");

@@ -6,14 +6,12 @@
 //! | `cursor` | where the next page continues |
 //! | `reader` | reads several partitions as one list, ordered by time |
 //! | `filter` | which records match |
-//! | `escapes` | texts that JSON writes with escapes |
 //! | `record` | a record as JSON, with its bytes as text if they are text |
 //! | `one`, `export` | one record with all its bytes; all records of a search as a file |
 //!
 //! Records of open and aborted transactions are left out, as for consumers with `isolation.level=read_committed`.
 
 mod cursor;
-mod escapes;
 pub(super) mod export;
 mod filter;
 pub(super) mod one;
@@ -109,7 +107,14 @@ pub(super) async fn get(
     let until = clock.monotonic() + SEARCH;
     let Plan { lanes, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = lanes.len();
-    let mut reader = reader::Reader::new(&console, &topic, order, filter::Filter::new(&search)?, PREVIEW, lanes);
+    let mut reader = reader::Reader::new(
+        &console,
+        &topic,
+        order,
+        filter::Filter::new(&search, &name, console.catalog())?,
+        PREVIEW,
+        lanes,
+    );
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
     let mut records = reader.read(rows, until).await?;
     if let Some(registry) = &console.options.registry {

@@ -6,6 +6,7 @@
 //! filter only offset and time are kept, which bounds the memory of a search.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use strandline_client::consumer::batch::Aborted;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::Network;
-use strandline_network::fetch::FetchBatches;
+use strandline_network::fetch::{FetchBatches, FetchedBatches};
 use strandline_network::metadata::TopicView;
 use strandline_record::{BatchError, batches};
 
@@ -87,7 +88,7 @@ pub(super) struct Reader {
 struct From {
     network: Arc<Network>,
     topic: Arc<str>,
-    filter: Filter,
+    filter: Arc<Filter>,
     cut: Cut,
     /// The size of one fetch in bytes.
     chunk: i32,
@@ -114,7 +115,7 @@ impl Reader {
         let count = i32::try_from(lanes.len().max(1)).unwrap_or(i32::MAX);
         let chunk = (CHUNKS / count).clamp(*CHUNK.start(), *CHUNK.end());
         let (network, topic) = (console.admin().network().clone(), topic.name.clone());
-        Reader { from: From { network, topic, filter, cut, chunk }, order, lanes, searched: 0 }
+        Reader { from: From { network, topic, filter: Arc::new(filter), cut, chunk }, order, lanes, searched: 0 }
     }
 
     /// Returns the next records that match: `most`, or fewer if the lanes end or the time `until` on the monotonic
@@ -215,6 +216,23 @@ impl From {
             check_crcs: true,
         };
         let fetched = fetch.fetch(&self.network, PATIENCE).await?;
+        let (filter, cut) = (self.filter.clone(), self.cut);
+        // The filter may wait for the registry, which a thread of the runtime must not do.
+        let reading = tokio::task::spawn_blocking(move || Chunk::of(fetched, &name, at..end, &filter, cut));
+        reading.await.map_err(|_| ClientError::Closed("console"))?
+    }
+}
+
+impl Chunk {
+    /// Reads the records with these offsets.
+    fn of(
+        fetched: FetchedBatches,
+        name: &TopicPartition,
+        offsets: Range<Offset>,
+        filter: &Filter,
+        cut: Cut,
+    ) -> Result<Chunk> {
+        let Range { start: at, end } = offsets;
         let wrong = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
         let mut aborted = Aborted::new(fetched.aborted);
         // If nothing comes, compaction has removed all records up to the end.
@@ -232,7 +250,7 @@ impl From {
                     continue;
                 }
                 let (offset, timestamp) = (record.offset, record.timestamp);
-                let shown = self.filter.matches(&record).then(|| Record::new(partition, &record, self.cut));
+                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, cut));
                 chunk.items.push(Item { offset, timestamp, record: shown });
             }
             if chunk.next >= end {

@@ -9,11 +9,10 @@ use strandline_record::RecordView;
 use strandline_registry::Parsed;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
+use strandline_scan::find::escapes::readable;
 
 /// The largest key or value that is decoded by its schema.
 const MAX_DECODED: usize = 1 << 20;
-
-use super::escapes::readable;
 
 /// How much of a record is shown.
 #[derive(Debug, Clone, Copy)]

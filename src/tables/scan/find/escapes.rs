@@ -33,7 +33,7 @@ fn letter_pattern(letter: char) -> String {
 
 /// Returns a text with letters instead of their escapes, if it is JSON. ASCII characters stay escaped, because the text
 /// would be no JSON without their escapes.
-pub(super) fn readable(text: &str) -> Cow<'_, str> {
+pub fn readable(text: &str) -> Cow<'_, str> {
     if !text.trim_start().starts_with(['{', '[', '"']) || !text.contains(r"\u") {
         return Cow::Borrowed(text);
     }

@@ -1,0 +1,78 @@
+//! A search of topics for a text; the native part of `find`, whose loop is in `python/strandline/hits.py`.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, errors};
+use strandline_python_source::Source;
+use strandline_scan::ScanError;
+use strandline_scan::find::{Finder, Groups, LIMIT};
+use strandline_scan::scan::Position;
+
+use crate::batches::NativeBatch;
+use crate::origin::Origin;
+use crate::{position, scan};
+
+/// The table of hits, the topics that may not be read, and the warnings.
+pub type Finished = (NativeBatch, Vec<String>, Vec<String>);
+
+/// A search of topics for a text, in steps.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeSearch {
+    finder: Home<Arc<Mutex<Finder>>>,
+    start: Option<Py<PyAny>>,
+    end: Option<Py<PyAny>>,
+}
+
+impl NativeSearch {
+    /// Runs work that may block, so that Ctrl-C ends the wait for it.
+    fn run<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        work: impl FnOnce(&mut Finder) -> Result<T, ScanError> + Send + 'static,
+    ) -> PyResult<T> {
+        let finder = self.finder.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || work(&mut finder.lock()))?)?.map_err(errors::scan)
+    }
+
+    /// Adds a topic, and fixes its offsets.
+    pub fn add(&self, py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<()> {
+        let parse = |given: &Option<Py<PyAny>>, what, default| {
+            given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
+        };
+        let positions = [parse(&self.start, "start", Position::Earliest)?, parse(&self.end, "end", Position::Latest)?];
+        let (source, catalog) = (scan::open(py, origin, topic)?, origin.catalog()?);
+        self.run(py, move |finder| finder.add(source, &catalog, positions))
+    }
+
+    /// Returns the result. `groups` is called only if there are hits.
+    pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<Groups>>) -> PyResult<Finished> {
+        let found = self.finder.get()?.lock().finish();
+        let groups = if found.hits.is_empty() { None } else { groups()? };
+        let table = found.table(groups.as_ref()).map_err(|error| errors::scan(error.into()))?;
+        let warnings = found.warnings("limit").into_iter().chain(groups.and_then(|groups| groups.warning())).collect();
+        Ok((NativeBatch::new(table), found.unreadable, warnings))
+    }
+
+    /// Returns the result, with the groups of a cluster.
+    pub fn finish_in(&self, py: Python<'_>, source: &Source) -> PyResult<Finished> {
+        self.finish(|| runtime::wait(py, Groups::of_cluster(source.admin()?))?.map(Some).map_err(errors::client))
+    }
+}
+
+#[pymethods]
+impl NativeSearch {
+    #[new]
+    #[pyo3(signature = (text, start, end, limit))]
+    fn new(text: &str, start: Option<Py<PyAny>>, end: Option<Py<PyAny>>, limit: Option<usize>) -> PyResult<Self> {
+        let finder = Finder::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
+        Ok(NativeSearch { finder: Home::new("search", Arc::new(Mutex::new(finder))), start, end })
+    }
+
+    /// Search the next record batches; return the number of offsets so far and their total, or `None` at the end.
+    fn step(&self, py: Python<'_>) -> PyResult<Option<(u64, u64)>> {
+        self.run(py, |finder| Ok(finder.step()?.then(|| finder.progress())))
+    }
+}

@@ -1,0 +1,186 @@
+//! Whether a record contains a text: the one matcher of `find` and of the console.
+//!
+//! A record matches if its key, its value, or the name or value of a header contains the text, in any case, as it is or
+//! with JSON's escapes. A key or value with a schema is also searched as JSON. If the text is an integer, a key also
+//! matches if it is that number in 4 or 8 bytes, as Kafka's serializers and `send_table` write it.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+
+use memchr::memmem::{self, Finder};
+use parking_lot::Mutex;
+use regex::bytes::{Regex, RegexBuilder};
+use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_codecs::json_text;
+use strandline_record::RecordView;
+use strandline_registry::Parsed;
+use strandline_registry::framing::{self, SchemaKey};
+
+use super::escapes;
+use crate::ScanError;
+use crate::formats::{Catalog, printable};
+
+/// The number of unknown ids after which the registry is not asked for more: binary numbers look like ids too.
+const MAX_UNKNOWN: usize = 100;
+
+/// A text to search for; see the module.
+#[derive(Debug)]
+pub struct Matcher {
+    pattern: Regex,
+    /// The text's runs of ASCII letters and digits, in lower case. JSON writes them without escapes, so each match has them.
+    runs: Vec<Finder<'static>>,
+    has_letters: bool,
+    number: Option<i64>,
+}
+
+impl Matcher {
+    /// Creates the matcher of a text.
+    ///
+    /// # Errors
+    /// [`ScanError::Invalid`] if the text is empty or too long.
+    pub fn new(text: &str) -> Result<Matcher, ScanError> {
+        if text.is_empty() {
+            return Err(ScanError::Invalid("text is empty: give the text to search for".to_owned()));
+        }
+        let pattern = RegexBuilder::new(&escapes::pattern(text)).case_insensitive(true).build();
+        let pattern = pattern.map_err(|_| ScanError::Invalid("text is too long to search for".to_owned()))?;
+        let lower = text.to_ascii_lowercase();
+        let runs = lower.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|run| !run.is_empty());
+        Ok(Matcher {
+            pattern,
+            runs: runs.map(|run| Finder::new(run).into_owned()).collect(),
+            has_letters: text.bytes().any(|byte| byte.is_ascii_alphabetic()),
+            number: text.parse().ok(),
+        })
+    }
+
+    /// Returns `false` if no part of these bytes contains the text. This is much faster than the pattern.
+    pub(super) fn may_be_in(&self, bytes: &[u8]) -> bool {
+        let lower = if self.has_letters { Cow::Owned(bytes.to_ascii_lowercase()) } else { Cow::Borrowed(bytes) };
+        // The Kelvin sign and the long s are the only other letters that are a case of an ASCII letter.
+        let has_other_case = || ["\u{212a}", "\u{17f}"].iter().any(|it| memmem::find(bytes, it.as_bytes()).is_some());
+        self.runs.iter().all(|run| run.find(&lower).is_some()) || (self.has_letters && has_other_case())
+    }
+
+    fn is_in(&self, bytes: &[u8]) -> bool {
+        self.may_be_in(bytes) && self.pattern.is_match(bytes)
+    }
+
+    /// Returns whether a record matches. This may block until the registry has answered.
+    pub fn matches(&self, record: &RecordView<'_>, decoder: &Decoder) -> bool {
+        self.matches_bytes(record) || self.matches_decoded(record, decoder)
+    }
+
+    /// Returns whether the bytes of a record contain the text.
+    pub(super) fn matches_bytes(&self, record: &RecordView<'_>) -> bool {
+        let has_text = |bytes: Option<&[u8]>| bytes.is_some_and(|bytes| self.is_in(bytes));
+        has_text(record.value)
+            || has_text(record.key)
+            || record.headers.into_iter().any(|header| has_text(Some(header.key)) || has_text(header.value))
+    }
+
+    /// Returns whether a record matches after it is decoded.
+    #[inline]
+    pub(super) fn matches_decoded(&self, record: &RecordView<'_>, decoder: &Decoder) -> bool {
+        let has_text = |form| decoder.json(record, form).is_some_and(|json| self.is_in(json.as_bytes()));
+        self.number_of(record).is_some() || has_text(Form::Value) || has_text(Form::Key)
+    }
+
+    /// Returns the text as a number, if that is the record's key.
+    #[inline]
+    pub(super) fn number_of(&self, record: &RecordView<'_>) -> Option<i64> {
+        let (number, key) = self.number.zip(record.key)?;
+        let is_short = || i32::try_from(number).is_ok_and(|number| key == number.to_be_bytes());
+        (key == number.to_be_bytes() || is_short()).then_some(number)
+    }
+}
+
+/// Converts the keys and values of a topic that have schemas to JSON.
+pub struct Decoder {
+    topic: String,
+    catalog: Catalog,
+    /// The schemas so far, of values and of keys.
+    known: [Mutex<Known>; 2],
+    problem: OnceLock<String>,
+}
+
+#[derive(Default)]
+struct Known {
+    registry: Option<Arc<ValueSchemas>>,
+    schemas: HashMap<SchemaKey, Option<Arc<Parsed>>>,
+    /// The number of ids that the registry lacks; [`MAX_UNKNOWN`] if it cannot be asked.
+    unknown: usize,
+}
+
+impl std::fmt::Debug for Decoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Decoder").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}
+
+impl Decoder {
+    /// Creates the decoder of a topic.
+    pub fn new(topic: &str, catalog: Catalog) -> Decoder {
+        Decoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
+    }
+
+    /// Returns the first reason why a value that seems to have a schema was not decoded.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.get().map(String::as_str)
+    }
+
+    /// Returns the key or the value as JSON, if it has a schema.
+    #[inline]
+    fn json(&self, record: &RecordView<'_>, form: Form) -> Option<String> {
+        let data = if form == Form::Key { record.key } else { record.value }?;
+        if data.first() != Some(&0) && record.headers.is_empty() { None } else { self.decode(record, form, data) }
+    }
+
+    fn decode(&self, record: &RecordView<'_>, form: Form, data: &[u8]) -> Option<String> {
+        let header = record.headers.into_iter().find(|header| header.key == form.header());
+        let (id, framed) = framing::split(data, header.and_then(|header| header.value)).ok()?;
+        let schema = self.schema(id, form)?;
+        json_text(&schema, framed).map_err(|reason| self.note(form, || format!("{id} does not fit: {reason}"))).ok()
+    }
+
+    fn schema(&self, id: SchemaKey, form: Form) -> Option<Arc<Parsed>> {
+        let mut known = self.known[usize::from(form == Form::Key)].lock();
+        if known.unknown >= MAX_UNKNOWN || known.schemas.contains_key(&id) {
+            return known.schemas.get(&id).cloned().flatten();
+        }
+        let found = self.request(&mut known, id, form).map_err(|error| {
+            let is_of_schema = matches!(&error, ScanError::Registry(error) if error.is_of_schema());
+            known.unknown = if is_of_schema { known.unknown + 1 } else { MAX_UNKNOWN };
+            self.note(form, || error.to_string());
+        });
+        known.schemas.entry(id).or_insert(found.ok()).clone()
+    }
+
+    fn request(&self, known: &mut Known, id: SchemaKey, form: Form) -> Result<Arc<Parsed>, ScanError> {
+        if known.registry.is_none() {
+            known.registry = (self.catalog)(form)?;
+        }
+        let registry =
+            known.registry.as_ref().ok_or_else(|| ScanError::Invalid("no schema registry is given".into()))?;
+        registry.set_topic(&self.topic);
+        Ok(registry.get(&id)?.parsed)
+    }
+
+    fn note(&self, form: Form, reason: impl FnOnce() -> String) {
+        // Keys are often binary numbers, which only look as if they had schemas.
+        if form != Form::Key {
+            self.problem.get_or_init(reason);
+        }
+    }
+
+    /// Returns the key or the value for a person: as JSON if it has a schema, otherwise as in [`shown`].
+    pub(super) fn shown(&self, record: &RecordView<'_>, form: Form) -> Option<String> {
+        self.json(record, form).or_else(|| if form == Form::Key { record.key } else { record.value }.map(shown))
+    }
+}
+
+/// Returns bytes as text if they are printable, otherwise with escapes such as `\xff`.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    printable(bytes).map_or_else(|| bytes.escape_ascii().to_string(), |text| escapes::readable(text).into_owned())
+}

@@ -1,0 +1,314 @@
+//! Searches topics for the records that contain a text.
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | this one | [`Finder`] reads partitions one after the other, in steps, and keeps the oldest hits |
+//! | `matcher`, [`escapes`] | whether a record contains the text; the letters that JSON writes as escapes |
+//! | `groups` | which groups have read a hit |
+//! | `table` | the hits as an Arrow table |
+//!
+//! Records of open and aborted transactions are searched too. The next marker of a hit's producer says how its transaction has
+//! ended, so a partition is read beyond the end of the search while a hit lacks its marker.
+
+pub mod escapes;
+mod groups;
+mod matcher;
+mod table;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use strandline_codecs::catalog::Form;
+use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_log::DECOMPRESSED_LIMIT;
+use strandline_protocol::ErrorCode;
+use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
+
+pub use self::groups::{Groups, OFFSETS_TOPIC};
+pub use self::matcher::{Decoder, Matcher};
+use crate::ScanError;
+use crate::formats::Catalog;
+use crate::scan::{Position, Scan, ScanOptions};
+use crate::source::{Cursor, PartitionRange, SharedSource};
+use crate::times::Times;
+
+/// The default of the largest number of hits.
+pub const LIMIT: usize = 10_000;
+
+/// A record that contains the text. Its key, value and headers are text for a person.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hit {
+    /// Its partition.
+    pub partition: TopicPartition,
+    /// Its offset.
+    pub offset: Offset,
+    /// Its timestamp; -1 if it has none.
+    pub timestamp: Timestamp,
+    /// Its key.
+    pub key: Option<String>,
+    /// Its value.
+    pub value: Option<String>,
+    /// Its headers.
+    pub headers: Vec<(String, Option<String>)>,
+    /// `committed`, `aborted` or `open`, if it is part of a transaction.
+    pub transaction: Option<&'static str>,
+}
+
+/// The result of a search.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// The oldest hits, in the order of their timestamps.
+    pub hits: Vec<Hit>,
+    /// Whether the limit has left out newer hits.
+    pub has_more: bool,
+    /// The topics that the client may not read.
+    pub unreadable: Vec<String>,
+    /// Sentences about what else was not searched.
+    pub notes: Vec<String>,
+}
+
+impl Found {
+    /// Returns a sentence for each reason why hits may be missing. `option` is the name of the limit.
+    pub fn warnings(&self, option: &str) -> Vec<String> {
+        let (topics, count) = (self.unreadable.join(", "), self.hits.len());
+        let unreadable = format!("these topics were not searched, because this client may not read them: {topics}");
+        let more = format!("more records match: these are the oldest {count}; raise {option}, or choose a later start");
+        let own = [(!topics.is_empty(), unreadable), (self.has_more, more)];
+        own.into_iter().filter(|(holds, _)| *holds).map(|(_, sentence)| sentence).chain(self.notes.clone()).collect()
+    }
+}
+
+/// A topic that is searched.
+struct Searched {
+    source: SharedSource,
+    decoder: Decoder,
+    times: Times,
+}
+
+/// What is left to search of a partition.
+struct Part {
+    topic: Arc<Searched>,
+    range: PartitionRange,
+    /// The end of the log, up to which markers are looked for.
+    log_end: Offset,
+    cursor: Option<Box<dyn Cursor>>,
+}
+
+/// Searches topics; see the module.
+pub struct Finder {
+    matcher: Matcher,
+    limit: usize,
+    parts: VecDeque<Part>,
+    /// The hits of the current partition whose transactions have had no marker yet.
+    open: HashMap<ProducerId, Vec<Hit>>,
+    /// No record after this time can be among the oldest hits.
+    newest: Timestamp,
+    found: Found,
+    total: u64,
+}
+
+impl Finder {
+    /// Creates a search for the oldest `limit` records with this text. It has no topics yet.
+    ///
+    /// # Errors
+    /// The errors of [`Matcher::new`].
+    pub fn new(text: &str, limit: usize) -> Result<Finder, ScanError> {
+        let (parts, open, found) = Default::default();
+        Ok(Finder { matcher: Matcher::new(text)?, limit, parts, open, newest: Timestamp::MAX, found, total: 0 })
+    }
+
+    /// Adds a topic, and fixes its offsets.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::new`], unless the client may not read the topic or it was deleted.
+    pub fn add(
+        &mut self,
+        source: SharedSource,
+        catalog: &Catalog,
+        [start, end]: [Position; 2],
+    ) -> Result<(), ScanError> {
+        let times = Times { start: start.time(), end: end.time() };
+        // Timestamps need not be sorted, so records before a time may be anywhere.
+        let end = if times.end.is_some() { Position::Latest } else { end };
+        let has_early_end = end != Position::Latest;
+        let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
+        let fixed = Scan::new(source.clone(), options)
+            .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
+        let (scan, bounds) = match fixed {
+            Ok(fixed) => fixed,
+            Err(error) => return self.leave_out(source.topic(), error),
+        };
+        let topic = Arc::new(Searched { decoder: Decoder::new(source.topic(), catalog.clone()), source, times });
+        for range in scan.ranges().iter().filter(|range| range.start < range.end) {
+            let log_end = bounds.iter().find(|it| it.partition == range.partition).map_or(range.end, |it| it.end);
+            self.total += (range.end - range.start) as u64;
+            self.parts.push_back(Part { topic: topic.clone(), range: *range, log_end, cursor: None });
+        }
+        Ok(())
+    }
+
+    /// Returns the number of offsets that were searched, and their total.
+    pub fn progress(&self) -> (u64, u64) {
+        let left: i64 = self.parts.iter().map(|part| (part.range.end - part.range.start).max(0)).sum();
+        (self.total - left as u64, self.total)
+    }
+
+    /// Returns the partition and the offset at which another search can continue this one; `None` at its end, and while a hit
+    /// lacks its marker.
+    pub fn position(&self) -> Option<(i32, Offset)> {
+        self.parts.front().filter(|_| self.open.is_empty()).map(|part| (part.range.partition, part.range.start))
+    }
+
+    /// Leaves out what an earlier search of its only topic has read before this [position](Finder::position).
+    pub fn skip_to(&mut self, (partition, offset): (i32, Offset)) {
+        self.parts.retain(|part| part.range.partition >= partition);
+        if let Some(part) = self.parts.front_mut().filter(|part| part.range.partition == partition) {
+            part.range.start = offset.clamp(part.range.start, part.range.end);
+        }
+    }
+
+    /// Searches the next record batches. Returns `false` if none were left.
+    ///
+    /// # Errors
+    /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch), unless the client may not read the topic, or
+    /// the records were deleted.
+    pub fn step(&mut self) -> Result<bool, ScanError> {
+        let Some(mut part) = self.parts.pop_front() else { return Ok(false) };
+        let topic = part.topic.clone();
+        let name = topic.source.topic();
+        let has_more = match self.read(&mut part) {
+            Ok(has_more) => has_more,
+            Err(ScanError::Gone { log_start, .. }) => {
+                (part.range.start, part.cursor) = (log_start, None);
+                log_start < part.log_end
+            }
+            Err(error) => {
+                self.leave_out(name, error)?;
+                self.parts.retain(|other| !Arc::ptr_eq(&other.topic, &topic));
+                false
+            }
+        };
+        if has_more && (part.range.start < part.range.end || !self.open.is_empty()) {
+            self.parts.push_front(part);
+        } else {
+            std::mem::take(&mut self.open).into_values().flatten().for_each(|hit| self.keep(hit));
+        }
+        if let Some(problem) = topic.decoder.problem() {
+            let note =
+                format!("values of topic {name} seem to have schemas, but only their bytes were searched: {problem}");
+            if self.found.notes.last() != Some(&note) {
+                self.found.notes.push(note);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the hits so far. A hit that lacks its marker is left out, because its transaction may have ended.
+    pub fn finish(&mut self) -> Found {
+        self.found.has_more |= keep_oldest(&mut self.found.hits, self.limit);
+        std::mem::take(&mut self.found)
+    }
+
+    /// Notes a topic that may not be read or does not exist any more; returns any other error.
+    ///
+    /// # Errors
+    /// The given error.
+    pub fn leave_out(&mut self, topic: &str, error: ScanError) -> Result<(), ScanError> {
+        let code = match &error {
+            ScanError::Client(error) => error.code(),
+            ScanError::Removed { .. } => Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+            _ => None,
+        };
+        match code {
+            Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => self.found.unreadable.push(topic.to_owned()),
+            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID) => {
+                self.found.notes.push(format!("topic {topic} was deleted during the search"));
+            }
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Searches the next chunk of a partition; returns whether its log has more.
+    fn read(&mut self, part: &mut Part) -> Result<bool, ScanError> {
+        let source = &part.topic.source;
+        let cursor = match &mut part.cursor {
+            Some(cursor) => cursor,
+            none => none.insert(source.open(PartitionRange { end: part.log_end, ..part.range }, false)?),
+        };
+        let Some(chunk) = cursor.next()? else { return Ok(false) };
+        let name = TopicPartition::new(source.topic(), part.range.partition);
+        let wrong = |source| ScanError::Batch { partition: name.clone(), source };
+        for batch in batches(&chunk.batches) {
+            let batch = batch.map_err(wrong)?;
+            self.search(&name, part, &batch).map_err(wrong)?;
+            part.range.start = batch.next_offset();
+        }
+        Ok(part.range.start < part.log_end)
+    }
+
+    fn search(&mut self, name: &TopicPartition, part: &Part, batch: &Batch<'_>) -> Result<(), BatchError> {
+        let Searched { decoder, times, .. } = &*part.topic;
+        if batch.is_control() {
+            if let Some(marker) = EndTxnMarker::read(batch)? {
+                let transaction = Some(if marker.committed { "committed" } else { "aborted" });
+                let hits = self.open.remove(&batch.producer_id()).unwrap_or_default();
+                hits.into_iter().for_each(|hit| self.keep(Hit { transaction, ..hit }));
+            }
+            return Ok(());
+        }
+        if batch.base_offset() >= part.range.end || times.excludes(batch) {
+            return Ok(());
+        }
+        let body = batch.body(DECOMPRESSED_LIMIT)?;
+        let may_match = self.matcher.may_be_in(body.as_bytes());
+        for record in body.iter() {
+            let (record, matcher) = (record?, &self.matcher);
+            let is_wanted = (part.range.start..part.range.end).contains(&record.offset)
+                && times.contains(record.timestamp)
+                && record.timestamp <= self.newest;
+            if !is_wanted
+                || !((may_match && matcher.matches_bytes(&record)) || matcher.matches_decoded(&record, decoder))
+            {
+                continue;
+            }
+            let headers = record.headers.into_iter().map(|it| (matcher::shown(it.key), it.value.map(matcher::shown)));
+            let hit = Hit {
+                partition: name.clone(),
+                offset: record.offset,
+                timestamp: record.timestamp,
+                key: matcher.number_of(&record).map(|it| it.to_string()).or_else(|| decoder.shown(&record, Form::Key)),
+                value: decoder.shown(&record, Form::Value),
+                headers: headers.collect(),
+                transaction: batch.is_transactional().then_some("open"),
+            };
+            if !batch.is_transactional() {
+                self.keep(hit);
+                continue;
+            }
+            let open = self.open.entry(batch.producer_id()).or_default();
+            open.push(hit);
+            if open.len() / 2 > self.limit {
+                self.found.has_more |= keep_oldest(open, self.limit);
+            }
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, hit: Hit) {
+        let hits = &mut self.found.hits;
+        hits.push(hit);
+        if hits.len() / 2 > self.limit {
+            self.found.has_more |= keep_oldest(hits, self.limit);
+            self.newest = hits.last().map_or(Timestamp::MIN, |hit| hit.timestamp);
+        }
+    }
+}
+
+/// Sorts hits by their time, and keeps the first `limit`. Returns whether there were more.
+fn keep_oldest(hits: &mut Vec<Hit>, limit: usize) -> bool {
+    hits.sort_by(|a, b| (a.timestamp, &a.partition, a.offset).cmp(&(b.timestamp, &b.partition, b.offset)));
+    let has_more = hits.len() > limit;
+    hits.truncate(limit);
+    has_more
+}

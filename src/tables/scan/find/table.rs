@@ -1,0 +1,55 @@
+//! The hits of a search as an Arrow table.
+
+use std::sync::Arc;
+
+use arrow_array::builder::{ListBuilder, StringBuilder};
+use arrow_array::{
+    Array, ArrayRef, Int32Array, Int64Array, LargeStringArray, ListArray, RecordBatch, StringArray, StructArray,
+    TimestampMillisecondArray,
+};
+use arrow_buffer::OffsetBuffer;
+use arrow_schema::{ArrowError, Field};
+
+use super::{Found, Groups};
+
+impl Found {
+    /// Returns a row for each hit. The columns of groups are null if the groups are not known.
+    ///
+    /// # Errors
+    /// An error of Arrow, which these columns do not cause.
+    pub fn table(&self, groups: Option<&Groups>) -> Result<RecordBatch, ArrowError> {
+        let hits = || self.hits.iter();
+        let times: TimestampMillisecondArray = hits().map(|hit| Some(hit.timestamp).filter(|it| *it != -1)).collect();
+        let headers = || hits().flat_map(|hit| &hit.headers);
+        let pairs = StructArray::try_from(vec![
+            ("key", column(headers().map(|(key, _)| Some(key)).collect::<LargeStringArray>())),
+            ("value", column(headers().map(|(_, value)| value.as_ref()).collect::<LargeStringArray>())),
+        ])?;
+        let item = Arc::new(Field::new_list_field(pairs.data_type().clone(), true));
+        let ends = OffsetBuffer::from_lengths(hits().map(|hit| hit.headers.len()));
+        let ids = |which: usize| {
+            let mut lists = ListBuilder::new(StringBuilder::new());
+            for hit in hits() {
+                lists.append_option(groups.map(|groups| groups.of(hit)[which].clone().into_iter().map(Some)));
+            }
+            column(lists.finish())
+        };
+        let columns = [
+            ("topic", column(hits().map(|hit| Some(hit.partition.topic.as_str())).collect::<StringArray>())),
+            ("partition", column(hits().map(|hit| hit.partition.partition).collect::<Int32Array>())),
+            ("offset", column(hits().map(|hit| hit.offset).collect::<Int64Array>())),
+            ("timestamp", column(times.with_timezone("UTC"))),
+            ("key", column(hits().map(|hit| hit.key.as_ref()).collect::<LargeStringArray>())),
+            ("value", column(hits().map(|hit| hit.value.as_ref()).collect::<LargeStringArray>())),
+            ("headers", column(ListArray::try_new(item, ends, Arc::new(pairs), None)?)),
+            ("transaction", column(hits().map(|hit| hit.transaction).collect::<StringArray>())),
+            ("committed_by", ids(0)),
+            ("waiting_for", ids(1)),
+        ];
+        RecordBatch::try_from_iter_with_nullable(columns.map(|(name, column)| (name, column, true)))
+    }
+}
+
+fn column(array: impl Array + 'static) -> ArrayRef {
+    Arc::new(array)
+}

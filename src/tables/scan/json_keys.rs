@@ -1,0 +1,77 @@
+//! Keys that are JSON objects, as one column of structs.
+
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, StructArray};
+use arrow_buffer::NullBufferBuilder;
+use arrow_schema::{Field, Fields, Schema};
+use strandline_codecs::catalog::Form;
+use strandline_columns::{Inference, Inferred, JsonBuilder, Reason, settled};
+
+use super::ScanError;
+use super::problems::{Notices, Problems};
+use super::scan::{INFERRED_FROM, Scan};
+
+impl Scan {
+    /// Infers the fields of JSON keys from about `rows` records, or from all if it is `None`. If the scan has no such key,
+    /// the fields are those of the topic's other records. A field without any value is text.
+    ///
+    /// # Errors
+    /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
+    pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
+        let own = infer(&self.sample_or_all(rows))?;
+        if own.is_empty() { infer(&self.whole_topic()?.samples(INFERRED_FROM as u64)) } else { Ok(own) }
+    }
+}
+
+fn infer(scans: &[Scan]) -> Result<Fields, ScanError> {
+    let mut inference = Inference::default();
+    for scan in scans {
+        scan.look(Form::Key, &mut |key, _| {
+            inference.push(key);
+            Ok(())
+        })?;
+    }
+    let (schema, _) = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?;
+    Ok(schema.fields().iter().map(|field| Field::new(field.name(), settled(field.data_type()), true)).collect())
+}
+
+/// Builds the column.
+pub(super) struct JsonKeys {
+    fields: Fields,
+    json: JsonBuilder,
+    nulls: NullBufferBuilder,
+}
+
+impl JsonKeys {
+    pub(super) fn new(fields: &Fields) -> JsonKeys {
+        let json = JsonBuilder::new(&Arc::new(Schema::new(fields.clone())), Inferred::Fields);
+        JsonKeys { fields: fields.clone(), json, nulls: NullBufferBuilder::new(0) }
+    }
+
+    pub(super) fn push(&mut self, key: Option<&[u8]>) {
+        self.json.push(key);
+        self.nulls.append(key.is_some());
+    }
+
+    /// Returns the column, and whether a valid key does not fit its inferred type.
+    pub(super) fn finish(
+        mut self,
+        problems: &mut Problems,
+        notices: &mut Notices,
+    ) -> Result<(ArrayRef, bool), ScanError> {
+        let decoded = self.json.finish()?;
+        let mut misfits = false;
+        for bad in &decoded.bad {
+            match &bad.reason {
+                Reason::Field(misfit) => misfits |= !misfit.is_unreadable,
+                Reason::Value(_) => self.nulls.set_bit(bad.row, false),
+            }
+        }
+        problems.note("key", "json", decoded.bad);
+        notices.left_out.extend(decoded.left_out.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
+        let rows = self.nulls.len();
+        let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;
+        Ok((Arc::new(keys), misfits))
+    }
+}

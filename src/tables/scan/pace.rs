@@ -1,0 +1,41 @@
+//! When the rows of a table are due, if it is replayed as if it were live.
+
+use std::time::Duration;
+
+use strandline_common::ids::Timestamp;
+
+/// The speed of a replay. The first row with a timestamp is due at once, and so is each row that is older than one before it.
+#[derive(Debug, Clone, Copy)]
+pub struct Pace {
+    /// The seconds of timestamps that pass in one second.
+    speed: f64,
+    /// The first timestamp, and when it was due.
+    first: Option<(Timestamp, Duration)>,
+}
+
+impl Pace {
+    /// Creates it; `None` unless `speed` is above 0.
+    pub fn new(speed: f64) -> Option<Pace> {
+        (speed > 0.0).then_some(Pace { speed, first: None })
+    }
+
+    /// Returns how long a row must wait from `now` on, which is a time on the monotonic clock.
+    pub(super) fn wait(&mut self, timestamp: Timestamp, now: Duration) -> Duration {
+        let (first, began) = *self.first.get_or_insert((timestamp, now));
+        let seconds = timestamp.saturating_sub(first).max(0) as f64 / 1000.0 / self.speed;
+        began.saturating_add(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).saturating_sub(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_due_by_its_distance_from_the_first() {
+        let (mut pace, hour) = (Pace::new(3600.0).unwrap(), 3_600_000);
+        let mut wait = |hours: i64, now| pace.wait(hours * hour, Duration::from_secs(now)).as_secs();
+        assert_eq!([wait(5, 100), wait(8, 100), wait(8, 102), wait(8, 104), wait(1, 104)], [0, 3, 1, 0, 0]);
+        assert!([0.0, -1.0, f64::NAN].into_iter().all(|speed| Pace::new(speed).is_none()));
+    }
+}

@@ -1,0 +1,188 @@
+//! `strandline find`: searches topics for a text, and shows which groups have read each record.
+//!
+//! On a terminal, stderr shows how far the search is. After Ctrl-C it prints the hits so far, and ends with exit code 1.
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use strandline_admin::Admin;
+use strandline_client::Connector;
+use strandline_common::clock::SystemClock;
+use strandline_common::numbers::grouped;
+use strandline_common::shutdown::Shutdown;
+use strandline_config::Scope;
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_scan::find::{Finder, Found, Groups, LIMIT, OFFSETS_TOPIC};
+use strandline_scan::scan::Position;
+use strandline_scan::{FetchSource, LogSource, ScanError};
+
+use super::Failure;
+use super::connect::{self, Connect};
+use super::scan::{self, Format};
+
+/// The time between two updates of the progress.
+const PROGRESS: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: strandline find 4711\n         \
+                        strandline find ada@example.com --topics orders,mails --start 1d --format json")]
+pub(super) struct Find {
+    /// The text to find in keys, values and headers, in upper or lower case
+    #[arg(value_name = "TEXT")]
+    text: String,
+    #[command(flatten)]
+    connect: Connect,
+    /// Search only these topics [default: all but Kafka's internal topics]
+    #[arg(short = 't', long, alias = "topic", value_name = "NAME,..", value_delimiter = ',')]
+    topics: Vec<String>,
+    /// Start of each topic: earliest, an offset, a time like 2013-01-01T05:15:00Z, or a duration back from now (15m, 7d)
+    #[arg(long, value_name = "WHERE", default_value = "earliest")]
+    start: String,
+    /// End, in the same forms; the record there is not included
+    #[arg(long, value_name = "WHERE", default_value = "latest")]
+    end: String,
+    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    #[arg(long, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// Largest number of hits; the oldest are shown
+    #[arg(long, value_name = "N", default_value_t = LIMIT)]
+    limit: usize,
+    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
+    format: Format,
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+impl Find {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.format.check()?;
+        let now = SystemClock::shared().now();
+        let positions = [scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?];
+        let finder = Finder::new(&self.text, self.limit)?;
+        connect::run_outside(|connector| match &self.data_dir {
+            Some(dir) => self.in_dir(dir, &connector, finder, &positions),
+            None => {
+                let admin = Admin::new(connector.clone(), &self.connect.values(Scope::Admin, &[])?)?;
+                let done = self.in_cluster(&admin, &connector, finder, &positions);
+                admin.close();
+                done
+            }
+        })
+    }
+
+    fn in_cluster(
+        &self,
+        admin: &Admin,
+        connector: &Connector,
+        mut finder: Finder,
+        positions: &[Position; 2],
+    ) -> Result<(), Failure> {
+        let catalog = self.connect.catalog(self.schema_registry.as_deref(), connector)?;
+        let topics = connector.runtime.block_on(async {
+            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
+            admin.network().any().await?;
+            super::topics::known(admin, &self.topics).await
+        })?;
+        let stop = stop_signal(connector)?;
+        let mut names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
+        names.sort_unstable();
+        names.dedup();
+        let added = names.into_iter().try_for_each(|name| {
+            let source = FetchSource::new(admin.network().clone(), name, admin.timeout()).until(&stop);
+            finder.add(Arc::new(source), &catalog, positions.clone())
+        });
+        let searched = added.and_then(|()| search(&mut finder, connector, &stop));
+        let found = finder.finish();
+        let groups = match found.hits.is_empty() {
+            true => None,
+            false => connector.runtime.block_on(stop.unless_begun(Groups::of_cluster(admin))).transpose()?,
+        };
+        self.print(&found, groups, searched, &stop)
+    }
+
+    fn in_dir(
+        &self,
+        dir: &Path,
+        connector: &Connector,
+        mut finder: Finder,
+        positions: &[Position; 2],
+    ) -> Result<(), Failure> {
+        let dir = ReadOnlyDir::open(RealFs::shared(), dir)?;
+        let mut names = self.topics.clone();
+        if names.is_empty() {
+            names.extend(
+                dir.partitions()?.into_iter().map(|it| it.topic.to_string()).filter(|it| !it.starts_with("__")),
+            );
+        }
+        names.sort_unstable();
+        names.dedup();
+        let catalog = scan::catalog_in(&dir);
+        for name in names {
+            let missing = || format!("topic {name}: {} has no folder of it", dir.root().display());
+            let (source, notes) = LogSource::in_dir(&dir, &name)?.ok_or_else(missing)?;
+            notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+            finder.add(Arc::new(source), &catalog, positions.clone())?;
+        }
+        let stop = stop_signal(connector)?;
+        let searched = search(&mut finder, connector, &stop);
+        let groups = LogSource::in_dir(&dir, OFFSETS_TOPIC)?.map(|(source, _)| Groups::of_log(Arc::new(source)));
+        self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
+    }
+
+    /// Prints the hits, also those before an error or Ctrl-C.
+    fn print(
+        &self,
+        found: &Found,
+        groups: Option<Groups>,
+        searched: Result<(), ScanError>,
+        stop: &Shutdown,
+    ) -> Result<(), Failure> {
+        let table = found.table(groups.as_ref());
+        let schema = table.as_ref().map_err(ToString::to_string)?.schema();
+        scan::print(self.format, &schema, None, std::iter::once(table))?;
+        for warning in found.warnings("--limit").into_iter().chain(groups.and_then(|groups| groups.warning())) {
+            eprintln!("strandline: {warning}");
+        }
+        if stop.has_begun() {
+            return Err(Failure::Sentence("the search was stopped: these are the hits so far".to_owned()));
+        }
+        Ok(searched?)
+    }
+}
+
+/// Returns a signal that begins at Ctrl-C or SIGTERM.
+fn stop_signal(connector: &Connector) -> Result<Shutdown, Failure> {
+    let _entered = connector.runtime.enter();
+    let (signal, stop) = (connect::stop_signal()?, Shutdown::new());
+    let begun = stop.clone();
+    connector.runtime.spawn(async move {
+        signal.await;
+        begun.begin();
+    });
+    Ok(stop)
+}
+
+/// Searches until the end or the signal, and shows the progress on a terminal.
+fn search(finder: &mut Finder, connector: &Connector, stop: &Shutdown) -> Result<(), ScanError> {
+    let (is_shown, mut due, mut width) = (std::io::stderr().is_terminal(), connector.clock.monotonic() + PROGRESS, 0);
+    let mut step = Ok(true);
+    while matches!(step, Ok(true)) && !stop.has_begun() {
+        step = finder.step();
+        if is_shown && connector.clock.monotonic() >= due {
+            let [done, total] = <[u64; 2]>::from(finder.progress()).map(|count| grouped(count as i64));
+            let line = format!("searched {done} of {total} offsets");
+            eprint!("\r{line}");
+            (due, width) = (connector.clock.monotonic() + PROGRESS, line.len());
+        }
+    }
+    if width > 0 {
+        eprint!("\r{:width$}\r", "");
+    }
+    step.map(drop)
+}

@@ -1,0 +1,107 @@
+//! `strandline sql`: prints the result of a query on topics, in the formats of `strandline scan`.
+//!
+//! DuckDB runs the query, so the command needs the Python package, which passes its [`Engine`].
+
+use std::path::PathBuf;
+
+use arrow_array::RecordBatchReader;
+use clap::Args;
+use strandline_common::clock::SystemClock;
+use strandline_scan::scan::Position;
+
+use super::Failure;
+use super::connect::Connect;
+use super::restore_topics::StoreArgs;
+use super::scan::{self, Format, TABLE_ROWS};
+
+/// The result of a query.
+pub type Rows = Box<dyn RecordBatchReader + Send>;
+/// Runs a query; an error is a sentence.
+pub type Engine = fn(Query) -> Result<Rows, String>;
+
+/// A query, and where its topics are.
+pub struct Query {
+    /// The SQL.
+    pub text: String,
+    /// The start of each topic, as JSON.
+    pub start: String,
+    /// The end of each topic, as JSON.
+    pub end: String,
+    /// The data dir or the object store, unless the topics are those of a cluster.
+    pub data_dir: Option<PathBuf>,
+    /// The options of that store, or the configs of the client.
+    pub options: Vec<(String, String)>,
+    /// The largest number of rows.
+    pub limit: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example: strandline sql 'SELECT carrier, avg(dep_delay) FROM flights GROUP BY carrier' --start 1h\n         \
+                  strandline sql 'FROM orders JOIN latest.customers USING (customer)' --format csv"
+)]
+pub(super) struct Sql {
+    /// SQL in DuckDB's dialect. Each table is a topic, and latest.TOPIC has the last record of each key
+    #[arg(value_name = "QUERY")]
+    query: String,
+    #[command(flatten)]
+    connect: Connect,
+    /// Start of each topic: earliest, an offset, a time like 2013-01-01T05:15:00Z, or a duration back from now (15m, 7d)
+    #[arg(long, value_name = "WHERE", default_value = "earliest")]
+    start: String,
+    /// End, in the same forms; the record there is not included
+    #[arg(long, value_name = "WHERE", default_value = "latest")]
+    end: String,
+    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    #[arg(long, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// Largest number of rows [default: all; 100 for a table]
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
+    format: Format,
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
+    /// given by its URL
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl Sql {
+    pub(super) fn run(self, engine: Option<Engine>) -> Result<(), Failure> {
+        let missing =
+            "SQL comes with the Python package: pip install 'strandline[frames]', then python -m strandline sql";
+        let engine = engine.ok_or(missing)?;
+        self.format.check()?;
+        let now = SystemClock::shared().now();
+        let (start, end) = (scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?);
+        let options = match self.data_dir {
+            Some(_) => self.store.pairs()?,
+            None => {
+                let registry = self.schema_registry.map(|url| ("schema.registry.url".to_owned(), url));
+                self.connect.pairs()?.into_iter().chain(registry).collect()
+            }
+        };
+        // One additional row is read, to find out whether there are more.
+        let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
+        let limit = self.limit.or(most.map(|most| most + 1));
+        let query =
+            Query { text: self.query, start: json(start), end: json(end), data_dir: self.data_dir, options, limit };
+        let rows = engine(query)?;
+        scan::print(self.format, &rows.schema(), most, rows)
+    }
+}
+
+/// Returns a position as JSON whose value Python's scans take.
+fn json(position: Position) -> String {
+    let value = match position {
+        Position::Earliest => "earliest".into(),
+        Position::Latest => "latest".into(),
+        Position::Offset(offset) => offset.into(),
+        Position::Offsets(offsets) => offsets.into_iter().map(|(index, offset)| (index.to_string(), offset)).collect(),
+        Position::Time(timestamp) => serde_json::Value::from(strandline_common::datetime::show(timestamp)),
+    };
+    value.to_string()
+}

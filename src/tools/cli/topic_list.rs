@@ -1,0 +1,81 @@
+//! `strandline topics list --long`: the topics with their counts, sizes and formats.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use strandline_admin::Admin;
+use strandline_common::ids::TopicPartition;
+use strandline_common::numbers::bytes;
+use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_scan::formats::Catalog;
+use strandline_scan::scan::INFERRED_FROM;
+use strandline_scan::{FetchSource, Form, Scan, ScanError, ScanOptions};
+
+use super::Failure;
+use super::table::Table;
+use super::topics::replication;
+
+/// How long offsets and counts may take. After that, offsets that were not counted yet count as records.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Returns the table. What cannot be read is null, and stderr has the reason. With `is_json`, sizes are numbers of bytes.
+pub(super) async fn long(admin: &Admin, internal: bool, catalog: &Catalog, is_json: bool) -> Result<Table, Failure> {
+    let topics = admin.list_topics(internal).await?;
+    let partitions =
+        |name: &str, count: usize| (0..count as i32).map(|it| TopicPartition::new(name, it)).collect::<Vec<_>>();
+    let all: Vec<_> = topics.iter().flat_map(|topic| partitions(&topic.name, topic.partitions.len())).collect();
+    let [earliest, latest] =
+        [EARLIEST, LATEST].map(|which| all.iter().map(|it| (it.clone(), which)).collect::<Vec<_>>());
+    let (starts, ends) =
+        tokio::join!(admin.offsets_soon(&earliest, true, PATIENCE), admin.offsets_soon(&latest, true, PATIENCE));
+    let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
+    let ranges: Vec<_> = all.iter().filter_map(range).collect();
+    let counts = admin.count_records(&ranges, PATIENCE).await;
+    let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
+    let sizes = sizes(admin).await;
+    let columns =
+        ["topic", "partitions", "replication_factor", "records", "size", "key_format", "value_format", "topic_id"];
+    let mut table = Table::new(&columns);
+    for topic in &topics {
+        let own = partitions(&topic.name, topic.partitions.len());
+        let sum = |numbers: &HashMap<TopicPartition, i64>| own.iter().map(|it| numbers.get(it)).sum::<Option<i64>>();
+        let size = if is_json { json!(sum(&sizes)) } else { json!(sum(&sizes).map(bytes)) };
+        let [key, value] = match sum(&counts) {
+            Some(1..) => formats(admin, &topic.name, catalog).await,
+            _ => [None; 2],
+        };
+        let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
+        let (name, replicas) = (json!(&*topic.name), json!(replication(topic)));
+        table.row([name, json!(own.len()), replicas, json!(sum(&counts)), size, json!(key), json!(value), json!(id)]);
+    }
+    Ok(table)
+}
+
+/// Returns the size of each partition in bytes: that of its largest replica, and its remote records.
+async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
+    let brokers = admin.describe_log_dirs(&[]).await.unwrap_or_else(|error| vec![(0, Err(error))]);
+    let dirs =
+        brokers.into_iter().filter_map(|(_, dirs)| dirs.inspect_err(|error| eprintln!("strandline: {error}")).ok());
+    let mut sizes = HashMap::new();
+    for replica in dirs.flatten().flat_map(|dir| dir.replicas).filter(|replica| !replica.is_future) {
+        let size = sizes.entry(replica.partition).or_insert(0);
+        *size = (replica.size + replica.remote_size.unwrap_or(0)).max(*size);
+    }
+    sizes
+}
+
+/// Returns the formats that `auto` chooses for the keys and the values of a topic.
+async fn formats(admin: &Admin, topic: &str, catalog: &Catalog) -> [Option<&'static str>; 2] {
+    let (source, catalog) = (FetchSource::new(admin.network().clone(), topic, admin.timeout()), catalog.clone());
+    let reading = tokio::task::spawn_blocking(move || {
+        let scan = Scan::new(Arc::new(source), ScanOptions::default())?;
+        let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));
+        Ok::<_, ScanError>([name(Form::Key)?, name(Form::Value)?])
+    });
+    let found = reading.await.map_err(|error| error.to_string()).and_then(|it| it.map_err(|error| error.to_string()));
+    found
+        .inspect_err(|error| eprintln!("strandline: the formats of topic {topic} are not known: {error}"))
+        .unwrap_or_default()
+}

@@ -1,0 +1,128 @@
+//! `/api/find`: the records of all topics that contain a text, with their transactions and groups.
+//!
+//! The topics are searched in the order of their names. An answer has the oldest hits of about a second of the search, and
+//! says where the next one continues: `topic:partition:offset`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_scan::find::{Finder, Found, Groups};
+use strandline_scan::scan::Position;
+use strandline_scan::{FetchSource, ScanError};
+
+use crate::answer::{Params, Problem};
+use crate::{Console, PATIENCE};
+
+/// How long a search may take before it answers with what it has found.
+const SEARCH: Duration = Duration::from_secs(1);
+/// The largest number of hits in an answer.
+const HITS: usize = 200;
+/// The largest number of characters of a key, a value or a header.
+const PREVIEW: usize = 300;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Search {
+    text: String,
+    /// Leave out records before this time, in milliseconds since 1970.
+    since: Option<Timestamp>,
+    /// The position after an earlier answer.
+    next: Option<String>,
+}
+
+/// A partition, and an offset in it.
+type Resume = (i32, Offset);
+
+/// Answers `GET /api/find`.
+pub(super) async fn get(
+    State(console): State<Arc<Console>>,
+    Params(search): Params<Search>,
+) -> Result<Json<Value>, Problem> {
+    let finder = Finder::new(&search.text, HITS)?;
+    let (first, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
+    let topics = console.ask(console.admin().list_topics(false)).await?;
+    let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
+    let resume = names.first().filter(|name| ***name == *first).map(|_| resume);
+    let (searching, start) = (console.clone(), search.since.map_or(Position::Earliest, Position::Time));
+    let reading = tokio::task::spawn_blocking(move || read(&searching, finder, &names, &start, resume));
+    let (found, next) = reading.await.map_err(|_| Problem::failed("the search has failed"))??;
+    let groups = match found.hits.is_empty() {
+        true => Groups::default(),
+        false => console.ask(Groups::of_cluster(console.admin())).await?,
+    };
+    let cut = |text: &String| text.chars().take(PREVIEW).collect::<String>();
+    let hits = found.hits.iter().map(|hit| {
+        let [committed_by, waiting_for] = groups.of(hit);
+        let headers: Vec<_> =
+            hit.headers.iter().take(10).map(|(key, value)| (cut(key), value.as_ref().map(cut))).collect();
+        json!({
+            "topic": hit.partition.topic.as_str(),
+            "partition": hit.partition.partition,
+            "offset": hit.offset,
+            "timestamp": hit.timestamp,
+            "key": hit.key.as_ref().map(cut),
+            "value": hit.value.as_ref().map(cut),
+            "headers": headers,
+            "transaction": hit.transaction,
+            "committed_by": committed_by,
+            "waiting_for": waiting_for,
+        })
+    });
+    let done = next.as_ref().map_or(topics.len(), |(next, _)| topics.partition_point(|topic| topic.name < *next));
+    Ok(Json(json!({
+        "hits": hits.collect::<Vec<_>>(),
+        "has_more": found.has_more,
+        "unreadable": found.unreadable,
+        "notes": found.notes.iter().cloned().chain(groups.warning()).collect::<Vec<_>>(),
+        "searched_topics": done,
+        "topics": topics.len(),
+        "next": next.map(|(topic, (partition, offset))| format!("{topic}:{partition}:{offset}")),
+    })))
+}
+
+/// The hits of one answer, and where the search continues.
+type Page = (Found, Option<(Arc<str>, Resume)>);
+
+/// Searches these topics until the time is up; the first one from `resume` on. Each call makes progress.
+fn read(
+    console: &Console,
+    mut finder: Finder,
+    topics: &[Arc<str>],
+    start: &Position,
+    mut resume: Option<Resume>,
+) -> Result<Page, ScanError> {
+    let (network, catalog) = (console.admin().network(), console.catalog());
+    let clock = &network.connector().clock;
+    let until = clock.monotonic() + SEARCH;
+    for (index, topic) in topics.iter().enumerate() {
+        if index > 0 && clock.monotonic() >= until {
+            return Ok((finder.finish(), Some((topic.clone(), (0, 0)))));
+        }
+        let source = FetchSource::new(network.clone(), topic, PATIENCE);
+        finder.add(Arc::new(source), &catalog, [start.clone(), Position::Latest])?;
+        if let Some(position) = resume.take() {
+            finder.skip_to(position);
+        }
+        while finder.step()? {
+            if let Some(position) = finder.position().filter(|_| clock.monotonic() >= until) {
+                return Ok((finder.finish(), Some((topic.clone(), position))));
+            }
+        }
+    }
+    Ok((finder.finish(), None))
+}
+
+fn parse(next: &str) -> Result<(&str, Resume), Problem> {
+    let parts = || {
+        let (topic, rest) = next.split_once(':')?;
+        let (partition, offset) = rest.split_once(':')?;
+        Some((topic, (partition.parse().ok()?, offset.parse().ok()?)))
+    };
+    parts().ok_or_else(|| {
+        Problem::invalid(format!("next is {next:?}: it must be the value of next in an earlier response"))
+    })
+}

@@ -1,0 +1,98 @@
+"""`sql`, `latest` and `find` on a million JSON records, each beside what a user would write without it. Prints a table.
+
+    questions.py [RECORDS]
+
+CPU times are those of the whole process with the broker, and of its child processes.
+"""
+
+import resource
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+
+import duckdb
+import polars as pl
+from report import RUNS, cell, publish, table, times
+
+import strandline as sl
+
+Work = Callable[[], object]
+KEYS = 10_000
+
+
+def cpu_time() -> float:
+    """Return the CPU time of this process and of its children."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
+def row(label: str, ours: Work, **peers: Work) -> list[str]:
+    """Check that all return the same, run them in turns, and compare ours with the peer of the least CPU time."""
+    works = {"ours": ours, **peers}
+    results = [work() for work in works.values()]
+    assert all(result == results[0] for result in results), results
+    walls: dict[str, list[float]] = {name: [] for name in works}
+    cpus: dict[str, list[float]] = {name: [] for name in works}
+    for name, work in [*works.items()] * RUNS:
+        wall, cpu = time.perf_counter(), cpu_time()
+        work()
+        walls[name].append(time.perf_counter() - wall)
+        cpus[name].append(cpu_time() - cpu)
+    peer = min(peers, key=lambda name: statistics.median(cpus[name]))
+    own, other = ([cell(walls[name]), cell(cpus[name])] for name in ("ours", peer))
+    return [label, *own, peer, *other, times(cpus["ours"], cpus[peer])]
+
+
+def main(count: int) -> None:
+    """Fill a topic, and ask it."""
+    number = pl.int_range(count)
+    orders = pl.select(
+        id=number + 10_000_000,
+        customer=pl.format("c{}", number * 7919 % KEYS),
+        item=pl.format("item {}", number % 50),
+        amount=number % 97,
+        note=pl.lit("please ring twice, and leave it at the door"),
+    )
+    total = "SELECT item, sum(amount) FROM orders GROUP BY item ORDER BY item"
+    last = 'FROM orders QUALIFY row_number() OVER (PARTITION BY key ORDER BY "offset" DESC) = 1'
+    with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
+        topic = cluster.create_topic("orders", num_partitions=4)
+        with cluster.producer() as producer:
+            producer.send_table(topic, orders, key="customer", keep_key=True)
+
+        def by_hand(query: str, rows: object) -> duckdb.DuckDBPyRelation:
+            duckdb.register("orders", rows)
+            return duckdb.sql(query)
+
+        def two() -> sl.Scan:
+            return topic.scan(value_format="json", columns=["item", "amount"])
+
+        text = str(10_000_000 + count // 2)
+        grep = f"kcat -C -b {cluster.bootstrap_servers} -t orders -e -q | grep -c {text}"
+        rows = [
+            row(
+                "`sql`: a sum by a field",
+                lambda: cluster.sql(total).fetchall(),
+                stream=lambda: by_hand(total, two()).fetchall(),
+                to_pyarrow=lambda: by_hand(total, two().to_pyarrow()).fetchall(),
+                to_duckdb=lambda: by_hand(total, two().to_duckdb()).fetchall(),
+            ),
+            row(
+                "`latest`: all columns",
+                lambda: len(topic.latest(value_format="json").to_pyarrow()),
+                QUALIFY=lambda: len(by_hand(last, topic.scan(value_format="json")).to_arrow_table()),
+            ),
+            row(
+                "`find`: one id, over TCP",
+                lambda: len(client.find(text)),
+                kcat=lambda: int(subprocess.run(grep, shell=True, capture_output=True, check=True).stdout),
+            ),
+        ]
+    heads = ["work", "wall, s", "CPU, s", "best peer", "its wall, s", "its CPU, s", "share of its CPU"]
+    publish("questions", table(heads, rows), write=False)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)

@@ -1,0 +1,110 @@
+"""`Topic.latest`: the last record of each key, compared with a dict."""
+
+import pickle
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+
+import strandline as sl
+from strandline._scans import latest
+from strandline.errors import OffsetOutOfRangeError
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+# A key, a partition, a timestamp, and whether it is a tombstone.
+RECORDS = st.tuples(
+    st.sampled_from([None, b"", b"a", b"b", b"\xff"]), st.integers(0, 2), st.integers(0, 5), st.booleans()
+)
+DAY = 1_767_225_600_000
+
+
+def rows(scan: sl.Scan) -> list[tuple[Any, ...]]:
+    return scan.to_polars().rows()
+
+
+@settings(
+    max_examples=30, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True, phases=[Phase.generate]
+)
+@given(
+    transactions=st.lists(st.tuples(st.lists(RECORDS, min_size=1, max_size=12), st.booleans()), max_size=3),
+    as_of=st.none() | st.integers(0, 6),
+    compression=st.sampled_from(["none", "lz4"]),
+)
+def test_it_equals_a_dict(
+    cluster: sl.Cluster,
+    new_topic: Callable[..., sl.Topic],
+    monkeypatch: pytest.MonkeyPatch,
+    transactions: list[tuple[list[Any], bool]],
+    as_of: int | None,
+    compression: str,
+) -> None:
+    monkeypatch.setattr(latest, "_ROWS", 1)
+    topic, last, number = new_topic(3, retention_ms=-1), {}, 0
+    with cluster.producer(transactional_id=topic.name, compression_type=compression) as producer:
+        for records, commits in transactions:
+            with suppress(LookupError), producer.transaction():
+                for key, partition, time, is_tombstone in records:
+                    number += 1
+                    value = None if is_tombstone else str(number)
+                    producer.send(topic, value, key=key, partition=partition, timestamp=DAY + time)
+                    if commits and key is not None and (as_of is None or time < as_of):
+                        last[key, partition] = (time, partition, value)
+                producer.flush()
+                if not commits:
+                    raise LookupError
+    newest = {key: value for (key, _), (_, _, value) in sorted(last.items(), key=lambda it: it[1][:2])}
+    expected = sorted((key, value) for key, value in newest.items() if value is not None)
+    scan = topic.latest(None if as_of is None else DAY + as_of, value_format="text", columns=["key", "value"])
+    assert (sorted(rows(scan)), scan.count()) == (expected, len(expected))
+    assert [row for part in scan.splits(3) for row in rows(part)] == rows(scan)
+
+
+def test_it_is_a_scan_like_any_other(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+    topic = new_topic(retention_ms=-1)
+    with cluster.producer() as producer:
+        for n in range(4000):
+            # The records that are replaced are never decoded.
+            producer.send(topic, {"n": n} if n >= 2000 else b"\xff", key=str(n % 2000), timestamp=DAY + n)
+    scan = sl.connect(cluster.bootstrap_servers).topic(topic.name).latest(value_format="auto", columns=["n"])
+    assert rows(pickle.loads(pickle.dumps(scan))) == [(n,) for n in range(2000, 4000)]
+    assert (rows(scan.head(1)), rows(scan.tail(2))) == ([(2000,)], [(3998,), (3999,)])
+    assert (scan.since(DAY + 3990).count(), scan.positions) == (10, {0: 4000})
+    assert rows(topic.latest(limit=1, value_format="json", columns=["n"])) == [(2000,)]
+    assert scan.to_duckdb().sum("n").fetchall() == [(sum(range(2000, 4000)),)]
+    with pytest.raises(ValueError, match="ends at a time"):
+        _ = topic.latest("2026-01-01 00:00:01").positions
+    with pytest.raises(ValueError, match="as_of is 'soon'"):
+        topic.latest("soon")
+
+
+def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+    put("1", "2", key="a")
+    cluster.admin().delete_records({(topic.name, 0): 1})
+    with pytest.warns(UserWarning, match="before offset 1, so keys may be missing"):
+        assert topic.latest().count() == 1
+    assert topic.latest(start=1).count() == 1
+
+
+def test_compaction_never_removes_a_key_in_silence() -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        compact = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01}
+        topic = cluster.create_topic("prices", config=compact)
+        for key in ("a", "b"):
+            producer.send(topic, "1", key=key).result()
+        earlier = topic.latest(value_format="text")
+        cluster.clock.advance("1s")
+        moment = cluster.clock.now
+        producer.send(topic, "2", key="a").result()
+        assert topic.latest(moment).count() == 2
+        cluster.clock.advance("2s")
+        producer.send(topic, "1", key="c").result()
+        cluster.clock.advance("15s")
+        assert (topic.scan().count(), topic.latest().count(), topic.latest(cluster.clock.now).count()) == (3, 3, 3)
+        with pytest.warns(UserWarning, match="compaction has removed records of topic prices"):
+            assert topic.latest(moment).count() == 1
+        with pytest.raises(OffsetOutOfRangeError, match="compaction replaced 1 of the selected records"):
+            earlier.to_pyarrow()
