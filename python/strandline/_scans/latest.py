@@ -38,7 +38,9 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
 
 def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool) -> NativeScan:
     """Return the last of these records for each key. With `is_whole`, they are meant to be the whole history."""
-    pa = needs("pyarrow", "Topic.latest")
+    needs("pyarrow", "Topic.latest")
+    import pyarrow as pa
+
     from strandline._scans.last_rows import LastRows, Names
 
     names = Names("key", "partition", "timestamp", "tombstone")

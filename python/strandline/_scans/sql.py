@@ -30,7 +30,7 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
     connection = duckdb.connect(config={"python_enable_replacements": False})
     connection.execute("SET TimeZone = 'UTC'")
     read = syntax.reads(duckdb, connection, query)
-    tables = {(name.lower(),): table for name, table in (given or {}).items()}
+    tables: dict[Name, Any] = {(name.lower(),): table for name, table in (given or {}).items()}
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
     known = client.topics(internal=True)
     for name in read.tables:

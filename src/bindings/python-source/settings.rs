@@ -30,6 +30,7 @@ pub(crate) fn adopted(
     let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
     let (mut adopted, own) = (adopt(Origin::Shared, shared)?, adopt(Origin::Own, own)?);
     adopted.pairs.extend(own.pairs);
+    adopted.registry.extend(own.registry);
     adopted.notices.extend(own.notices);
     Ok(adopted)
 }

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -48,7 +49,6 @@ def columns(hits: sl.Hits, *names: str) -> list[tuple[Any, ...]]:
     times=st.tuples(st.integers(0, 2), st.integers(3, 6)),
     limit=st.integers(0, 12),
 )
-@pytest.mark.filterwarnings("ignore:more records match")
 def test_it_equals_a_loop(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
@@ -76,7 +76,10 @@ def test_it_equals_a_loop(
             for time, partition, delivery, commits, parts in sent
             if times[0] <= time < times[1] and any(text.lower() in part.lower() for part in parts)
         )
-        hits = cluster.find(text, topic, start=str(DAY + times[0]), end=str(DAY + times[1]), limit=limit)
+        with warnings.catch_warnings(record=True) as warned:
+            warnings.simplefilter("always", UserWarning)
+            hits = cluster.find(text, topic, start=str(DAY + times[0]), end=str(DAY + times[1]), limit=limit)
+        assert len(warned) == (len(expected) > limit)
         assert columns(hits, "partition", "offset", "transaction") == [hit[1:] for hit in expected[:limit]]
 
 

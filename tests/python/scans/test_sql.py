@@ -51,7 +51,7 @@ def test_topics_of_several_formats_are_joined_anywhere(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, schema_registry=True) as cluster:
         fill(cluster)
         assert cluster.sql(JOIN).fetchall() == expected
-        client = sl.connect(cluster.bootstrap_servers, schema_registry=cluster.schema_registry_url)
+        client = sl.connect(cluster.bootstrap_servers, schema_registry_url=cluster.schema_registry_url)
         assert client.sql(JOIN).fetchall() == expected
     assert sl.open_log(tmp_path).sql(JOIN).fetchall() == expected
     assert command("sql", JOIN, "--data-dir", str(tmp_path), "--format", "csv").splitlines()[1:] == ["NO,11", "SE,31"]
@@ -133,7 +133,7 @@ def test_the_command_writes_the_formats_of_scan(cluster: sl.Cluster) -> None:
     at = ["-b", cluster.bootstrap_servers]
     query = "SELECT timestamp, key, amount, 1.5 AS d FROM orders ORDER BY id"
     line = command("sql", query, *at, "--format", "json", "--start", "2026-01-01T00:00:01Z", "--limit", "1")
-    assert json.loads(line) == {"timestamp": "2026-01-01T00:00:01.000Z", "key": None, "amount": 11, "d": 1.5}
+    assert json.loads(line) == {"timestamp": "2026-01-01T00:00:01Z", "key": None, "amount": 11, "d": 1.5}
     stream = subprocess.check_output([sys.executable, "-m", "strandline", "sql", query, *at, "--format", "arrow"])
     assert pa.ipc.open_stream(stream).read_all()["amount"].to_pylist() == [10, 11, 12, 13]
     assert command("sql", "FROM order_", *at, code=1) == "strandline: table order_ is no topic: did you mean orders?\n"
