@@ -167,7 +167,7 @@ def cells(read: Callable[[], preview.Cells]) -> str:
         heads, rows, note = in_time(read)
     except (KafkaError, ImportError, ValueError) as error:
         return f"<p>{escape(str(error))}</p>"
-    return _table(heads, rows) + (f"<div>{escape(note)}</div>" if note else "")
+    return _table(heads, rows) + (f"<p>{escape(note)}</p>" if note else "")
 
 
 def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:

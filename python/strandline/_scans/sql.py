@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import difflib
 import json
+import os
 import sys
 import warnings
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
@@ -26,10 +28,12 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
     """Return the relation of a query; `given` has tables by their names."""
     duckdb = needs("duckdb", "sql")
     needs("pyarrow.dataset", "sql")
-    # A database of its own keeps the names of two queries apart. The relation keeps it open.
-    connection = duckdb.connect(config={"python_enable_replacements": False})
-    connection.execute("SET TimeZone = 'UTC'")
+    connection = _shared(duckdb, os.getpid()).cursor()
     read = syntax.reads(duckdb, connection, query)
+    if not read.is_exact or any(len(name) > 1 for name in read.tables):
+        # Only temporary views belong to one connection. Schemas and tables must not be seen by other queries.
+        connection = _database(duckdb)
+    connection.execute("SET TimeZone = 'UTC'")
     tables: dict[Name, Any] = {(name.lower(),): table for name, table in (given or {}).items()}
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
     known = client.topics(internal=True)
@@ -57,6 +61,17 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
             raise
     # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
     return _relation(connection, query, tables, None)
+
+
+def _database(duckdb: Any) -> Any:
+    """Return a connection to a new database. Its relations keep it open."""
+    return duckdb.connect(config={"python_enable_replacements": False})
+
+
+@cache
+def _shared(duckdb: Any, _process: int) -> Any:
+    """Return the database for the plain queries of a process: opening one takes as long as a small query."""
+    return _database(duckdb)
 
 
 def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:

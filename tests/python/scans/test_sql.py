@@ -74,6 +74,11 @@ def test_each_table_that_the_query_does_not_define_is_a_topic(cluster: sl.Cluste
     assert cluster.sql(query).fetchall() == result
 
 
+def test_relations_keep_their_own_tables(cluster: sl.Cluster) -> None:
+    relations = [cluster.sql("SELECT count(*) FROM orders", start=f"2026-01-01 00:00:0{n}").limit(1) for n in (1, 3)]
+    assert [relation.fetchall() for relation in relations] == [[(3,)], [(1,)]]
+
+
 def test_start_does_not_apply_to_the_latest_records(cluster: sl.Cluster) -> None:
     query = "SELECT id, country FROM orders JOIN latest.customers c ON c.key = customer ORDER BY id"
     found = cluster.sql(query, start="2026-01-01 00:00:02", end="2026-01-01 00:00:04")
