@@ -130,12 +130,12 @@ def _relation(connection: Any, query: str, tables: dict[Name, Any], columns: fro
 
 
 def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
-    """Return the rows of a scan with these of its columns: a table if they are few, otherwise a dataset that streams."""
+    """Return these columns of a scan: a table if they are small, otherwise a dataset that streams."""
     from strandline._scans.arrays import alike_names
     from strandline._scans.dataset import ScanDataset
 
     names = [name for name, _ in scan.columns]
-    # DuckDB renames a column whose name differs only in case from another: its name is not known.
+    # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
     if columns is not None and len({name.lower() for name in names}) == len(names):
         scan = reading.only(scan, [name for name in names if name.lower() in columns] or names[:1])
     scan, table = reading.held_for_queries(scan)
