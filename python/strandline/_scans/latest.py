@@ -10,7 +10,7 @@ from strandline._optional import needs
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    import pyarrow as pa
+    import pyarrow
 
     from strandline._strandline import DataDirTopic, NativeBatches, NativeScan, Topic
     from strandline.scan import Scan
@@ -46,7 +46,7 @@ def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, 
     names = Names("key", "partition", "timestamp", "tombstone")
     keys = shaped(topic, records, columns=["partition", "offset", "timestamp", "key"], tombstones=names.tombstone)
     batches, last, has_later = keys._native.batches(False), LastRows(names), False
-    waiting: dict[int, list[pa.RecordBatch]] = {}
+    waiting: dict[int, list[pyarrow.RecordBatch]] = {}
     count = 0
 
     def add() -> None:
@@ -74,7 +74,7 @@ def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, 
     return records.keeping(_offsets(last.rows()), as_of)
 
 
-def _by_partition(batches: NativeBatches) -> Iterator[tuple[int, pa.RecordBatch]]:
+def _by_partition(batches: NativeBatches) -> Iterator[tuple[int, pyarrow.RecordBatch]]:
     """Yield the rows in parts of one partition, with integers as timestamps; a missing one is -1."""
     import pyarrow as pa
     import pyarrow.compute as pc
@@ -87,13 +87,13 @@ def _by_partition(batches: NativeBatches) -> Iterator[tuple[int, pa.RecordBatch]
             start = end
 
 
-def _is_before(timestamps: pa.Array, as_of: int) -> pa.Array:
+def _is_before(timestamps: pyarrow.Array, as_of: int) -> pyarrow.Array:
     import pyarrow.compute as pc
 
     return pc.and_(pc.less(timestamps, as_of), pc.not_equal(timestamps, -1))
 
 
-def _offsets(rows: pa.Table | None) -> dict[int, bytes]:
+def _offsets(rows: pyarrow.Table | None) -> dict[int, bytes]:
     """Return the offsets of rows by partition, as the bytes of an array."""
     if rows is None:
         return {}

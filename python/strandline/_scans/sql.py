@@ -7,7 +7,6 @@ import json
 import os
 import sys
 import warnings
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
@@ -23,12 +22,17 @@ if TYPE_CHECKING:
     from strandline._scans.syntax import Name
     from strandline._strandline import Client, Cluster, DataDir, NativeScan
 
+# The database for the plain queries of each process: opening one takes as long as a small query.
+_SHARED: dict[int, Any] = {}
+
 
 def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, given: dict[str, Any] | None) -> Any:
     """Return the relation of a query; `given` has tables by their names."""
     duckdb = needs("duckdb", "sql")
     needs("pyarrow.dataset", "sql")
-    connection = _shared(duckdb, os.getpid()).cursor()
+    if os.getpid() not in _SHARED:
+        _SHARED[os.getpid()] = _database(duckdb)
+    connection = _SHARED[os.getpid()].cursor()
     read = syntax.reads(duckdb, connection, query)
     if not read.is_exact or any(len(name) > 1 for name in read.tables):
         # Only temporary views belong to one connection. Schemas and tables must not be seen by other queries.
@@ -66,12 +70,6 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
 def _database(duckdb: Any) -> Any:
     """Return a connection to a new database. Its relations keep it open."""
     return duckdb.connect(config={"python_enable_replacements": False})
-
-
-@cache
-def _shared(duckdb: Any, _process: int) -> Any:
-    """Return the database for the plain queries of a process: opening one takes as long as a small query."""
-    return _database(duckdb)
 
 
 def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
