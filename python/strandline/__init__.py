@@ -66,6 +66,7 @@ from strandline._strandline import (
 from strandline.differences import Differences
 from strandline.errors import KafkaError, MirrorError, PipelineError, StrandlineError
 from strandline.group import Group
+from strandline.hits import Hits
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
 from strandline.requests import Request, Requests
@@ -120,6 +121,7 @@ __all__ = [
     "Differences",
     "Disk",
     "Group",
+    "Hits",
     "Job",
     "KafkaError",
     "LivePipeline",

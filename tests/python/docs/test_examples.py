@@ -69,8 +69,8 @@ class Terminals:
         self.ports = ports
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         path = f"{strandline_binary().parent}:{os.environ['PATH']}"
-        # Only the command of the Python package can run pipelines.
-        self.python_command = f"{sys.executable} -m strandline run "
+        # Only the command of the Python package can run pipelines and SQL.
+        self.python_command = f"{sys.executable} -m strandline "
         self.variables = {**os.environ, "PATH": path, "no_proxy": "127.0.0.1"}
 
     def run(self, command: str) -> str:
@@ -83,7 +83,7 @@ class Terminals:
             command += " --listen 127.0.0.1:9092"
         if "strandline init" in command:
             command += " --port 9092"
-        command = self.ports.replace(command).replace("strandline run ", self.python_command)
+        command = re.sub(r"strandline (?=run |sql )", lambda _: self.python_command, self.ports.replace(command))
         if " -- " not in command and (server := re.search(r"strandline (serve|console)", command)):
             return self.start("second" if f":{self.ports.free['9192']}" in command else server[1], command)
         if "strandline mirror run" in command and "--until" not in command:
