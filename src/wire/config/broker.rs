@@ -265,6 +265,9 @@ keys! {
     /// How many of the bytes that the broker has written last stay in the page cache. It drops earlier ones once they are on
     /// the disk and their readers have passed them. Only Strandline has this key, and only on Linux does it have an effect.
     LOG_PAGE_CACHE_BYTES: LongBytes = "log.page.cache.bytes", (1 << 30), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured;
+    /// The free space that a node keeps for metadata, commits and deletions: with less, it refuses records. If this is not
+    /// set, it is at most a sixteenth of the volume. Only Strandline has this key.
+    LOG_DIR_RESERVE_BYTES: LongBytes = "log.dir.reserve.bytes", (64 << 20), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default of the topics' `preallocate`.
     LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, Support::NotYet, ClusterWide;
     /// Default of the topics' `retention.bytes`.

@@ -82,6 +82,8 @@ struct Shared {
     in_flight: AtomicUsize,
     /// Milliseconds on the monotonic clock.
     last_used: AtomicU64,
+    /// Since when the next response is awaited, in milliseconds on the monotonic clock.
+    awaited_since: AtomicU64,
     /// Until when no request is sent, because a quota is exceeded; in milliseconds on the monotonic clock.
     muted_until: AtomicU64,
 }
@@ -203,6 +205,7 @@ impl Connection {
             cause: Mutex::new(None),
             in_flight: AtomicUsize::new(0),
             last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
+            awaited_since: AtomicU64::new(0),
             muted_until: AtomicU64::new(0),
         });
         let (renewals, due) = mpsc::unbounded_channel();
@@ -262,6 +265,16 @@ impl Connection {
     /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the connection is open, and has not owed a response for as long as `patience`. Requests whose callers
+    /// have given up count too. After a network cut, TCP resumes a connection up to two minutes later than a new one would work.
+    pub fn is_responsive(&self, patience: Duration) -> bool {
+        let is_late = || {
+            let since = Duration::from_millis(self.shared.awaited_since.load(Ordering::Relaxed));
+            self.connector.clock.monotonic().saturating_sub(since) >= patience
+        };
+        !self.is_closed() && (self.shared.in_flight.load(Ordering::Acquire) == 0 || !is_late())
     }
 
     /// Closes the connection; callers that wait for a response get an error with `cause`.
@@ -474,6 +487,11 @@ impl Shared {
         self.close.notify_one();
     }
 
+    /// Records that the wait for the next response began with the last use of the connection.
+    fn await_response(&self) {
+        self.awaited_since.store(self.last_used.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
     fn touch(&self, connector: &Connector) {
         self.last_used.store(connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
     }
@@ -545,7 +563,10 @@ async fn write(
         }
         if let Some(reply) = reply {
             waiting.lock().push_back((correlation, reply));
-            shared.in_flight.fetch_add(1, Ordering::Relaxed);
+            if shared.in_flight.load(Ordering::Relaxed) == 0 {
+                shared.await_response();
+            }
+            shared.in_flight.fetch_add(1, Ordering::Release);
         }
         writer.write_all_buf(&mut frame).await?;
         if queue.is_empty() {

@@ -49,6 +49,7 @@ pub(super) async fn read(
         };
         is_first = false;
         shared.touch(connector);
+        shared.await_response();
         let Some((expected, reply)) = waiting.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };

@@ -176,6 +176,28 @@ metrics! {
         "Size of the volume with the log dir.";
     VolumeUsable Gauge "strandline_log_dir_usable_bytes" [logDirectory]
         "Free space of the volume with the log dir.";
+    VolumeReserve Gauge "strandline_log_dir_reserve_bytes" [logDirectory]
+        "The free space below which the node refuses records.";
+    StrayFolders Gauge "strandline_log_dir_stray_folders" [logDirectory]
+        "Folders that were set aside, because they belong to no partition of the cluster. They stay until an operator removes them.";
+
+    // The health of this node.
+    Ready Gauge "strandline_node_ready" []
+        "1 if /readyz answers with 200.";
+    Problem Gauge "strandline_node_problem" [cause]
+        "1 while the node has a problem with this cause, otherwise 0.";
+    QuorumContactAge Gauge "strandline_quorum_contact_age_seconds" []
+        "Time since the node's last contact with the active controller; for that controller, with a majority of the voters.";
+    MetadataAge Gauge "strandline_metadata_age_seconds" []
+        "Time since the node last had all committed metadata.";
+    MetadataLag Gauge "strandline_metadata_lag_entries" []
+        "Committed entries of the metadata log that the node knows of, and has not applied.";
+    Voters Gauge "strandline_quorum_voters" []
+        "Voters of the metadata quorum.";
+    VoterSilence Gauge "strandline_quorum_voter_silence_seconds" [voter]
+        "How long a voter has left this node's requests unanswered. The active controller reports it, and nodes without one.";
+    CertificateExpiry Gauge "strandline_certificate_expiry_days" [listener subject]
+        "Days until the first certificate in the chain of a listener expires, its CA included. It is negative afterwards.";
 
     // Partitions, from their leaders.
     EndOffset Gauge "kafka_topic_partition_current_offset" [topic partition]

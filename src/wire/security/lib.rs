@@ -6,6 +6,7 @@
 //! | [`store`] | certificates and keys from PEM ([`pem`]), DER ([`der`]), PKCS12 and JKS ([`jks`]) |
 //! | [`encrypted_key`] | decrypts private keys |
 //! | [`identity`] | the certificate of a private key, among others in any order |
+//! | [`expiry`] | when a certificate expires, and which one of a chain does so first |
 //! | [`tls`] | the settings of TLS, and the client's handshake |
 //! | [`trust`] | whether a certificate is accepted, also in a form that rustls refuses ([`rewritten`]) |
 //! | `renewed` | a configuration of TLS that follows its settings and files |
@@ -33,6 +34,7 @@ pub mod delegation;
 pub mod der;
 pub mod encrypted_key;
 mod ending;
+pub mod expiry;
 pub mod files;
 pub mod http;
 mod identity;

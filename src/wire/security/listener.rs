@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 use super::SetupError;
 use super::ending::Ending;
+use super::expiry::{Certificate, first_to_expire};
 use super::issuer::Issuer;
 use super::jaas;
 use super::kerberos::Acceptor;
@@ -79,10 +81,28 @@ fn named(spec: &ListenerSpec) -> impl Fn(SetupError) -> SetupError {
     move |error| SetupError(format!("listener {listener}: {error}"))
 }
 
+/// The certificates that a listener presents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Presented {
+    /// A number that differs each time that the certificates are read.
+    pub reading: u64,
+    /// The certificate of the chain that expires first, with the CA in the truststore.
+    pub first_to_expire: Option<Certificate>,
+    /// Why changed files could not be read. The next start would fail for the same reason.
+    pub unreadable: Option<SetupError>,
+}
+
+/// What was read from the settings of a listener.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    reading: u64,
+    first_to_expire: Option<Certificate>,
+}
+
 /// Accepts TLS connections.
 #[derive(Debug)]
 pub struct TlsServer {
-    config: Renewed<ServerConfig>,
+    config: Renewed<Loaded>,
     rules: MappingRules,
     /// When the files were last looked at, on the monotonic clock.
     looked: Mutex<Duration>,
@@ -95,8 +115,20 @@ impl TlsServer {
         let client_auth = if has_login { keys.own(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
         let rules = MappingRules::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
-        let config = Renewed::new(settings, move |settings| load(settings, &client_auth));
+        let readings = AtomicU64::new(0);
+        let config = Renewed::new(settings, move |settings| {
+            load(settings, &client_auth, readings.fetch_add(1, Ordering::Relaxed))
+        });
         Ok(TlsServer { config, rules, looked: Mutex::default() })
+    }
+
+    /// Reads the files again if they have changed, and returns what the next connection gets; `None` if they could never be
+    /// read.
+    pub fn presented(&self) -> Option<Presented> {
+        self.config.look();
+        let loaded = self.config.get().ok()?;
+        let (reading, first_to_expire) = (loaded.reading, loaded.first_to_expire.clone());
+        Some(Presented { reading, first_to_expire, unreadable: self.config.unreadable() })
     }
 
     /// Performs the handshake. Returns the stream, and the user of the client's certificate if it has one. `now` is on
@@ -116,7 +148,7 @@ impl TlsServer {
         if is_due {
             self.config.look();
         }
-        let config = self.config.get().map_err(io::Error::other)?;
+        let config = self.config.get().map_err(io::Error::other)?.config.clone();
         let stream = TlsAcceptor::from(config).accept(stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let subject = certificate.map(|certificate| subject(certificate).unwrap_or_default());
@@ -129,7 +161,7 @@ impl TlsServer {
     }
 }
 
-fn load(settings: &TlsSettings, client_auth: &str) -> Result<Arc<ServerConfig>, SetupError> {
+fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<Loaded>, SetupError> {
     let provider = settings.provider()?;
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&settings.versions()?)
@@ -148,7 +180,11 @@ fn load(settings: &TlsSettings, client_auth: &str) -> Result<Arc<ServerConfig>, 
         SetupError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
     })?;
     let own = source.load(builder.crypto_provider())?;
-    Ok(Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)))))
+    // A listener that asks for no certificates works without a readable truststore.
+    let trusted = settings.trust.as_ref().and_then(|(source, password)| store::trusted(source, password.as_ref()).ok());
+    let first_to_expire = first_to_expire(&own.cert, &trusted.unwrap_or_default());
+    let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own))));
+    Ok(Arc::new(Loaded { config, reading, first_to_expire }))
 }
 
 /// The logins of a listener.

@@ -112,32 +112,55 @@ fn login_module(keys: &SecurityKeys<'_>, mechanism: &str) -> Option<LoginModule>
 /// A sentence about a setting that cannot work.
 pub fn review(values: &Values, now: Timestamp) -> Result<Vec<String>, SetupError> {
     let mut warnings = open_listeners(values)?;
-    if !has_others(values)? {
-        return Ok(warnings);
-    }
-    let mut links = Vec::new();
-    if let Some(name) = controllers(values) {
-        links.push((name, key::SASL_MECHANISM_CONTROLLER_PROTOCOL, Role::Controller));
-    }
-    if listener::has_role(values, "broker") {
-        links.push((listener::inter_broker(values)?, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL, Role::Client));
-    }
-    for (name, chooses, role) in links {
-        let (protocol, mechanism) = (listener::protocol_of(values, &name)?, values.get(chooses));
+    for (name, (chooses, mechanism), role) in links(values)? {
+        let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityKeys::of_listener(values, &name);
         // Nodes without the role have no such listener themselves.
         let accepts = role == Role::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
-            check_login(&keys, (&name, role), (chooses.name(), &mechanism))?;
-        }
-        if protocol.has_tls() {
-            let host = host(values, &name, role)?;
-            warnings.extend(own_certificate(&keys, &name, &host, now));
+            check_login(&keys, (&name, role), (chooses, &mechanism))?;
         }
         warnings.extend(missing_right(values, &name, &mechanism));
     }
+    warnings.extend(review_certificates(values, now)?);
     warnings.dedup();
     Ok(warnings)
+}
+
+/// Returns a warning for each listener between nodes at which this node would refuse its own certificate. It reads their
+/// files.
+///
+/// # Errors
+/// A sentence about a setting that cannot work.
+pub fn review_certificates(values: &Values, now: Timestamp) -> Result<Vec<String>, SetupError> {
+    let mut warnings = Vec::new();
+    for (name, _, role) in links(values)? {
+        if listener::protocol_of(values, &name)?.has_tls() {
+            let (keys, host) = (SecurityKeys::of_listener(values, &name), host(values, &name, role)?);
+            warnings.extend(own_certificate(&keys, &name, &host, now));
+        }
+    }
+    Ok(warnings)
+}
+
+/// The name of a listener, the key that chooses its mechanism with that mechanism, and its role.
+type Link = (String, (&'static str, String), Role);
+
+/// Returns the listeners by which this node connects to others.
+fn links(values: &Values) -> Result<Vec<Link>, String> {
+    let mut links = Vec::new();
+    if !has_others(values)? {
+        return Ok(links);
+    }
+    if let Some(name) = controllers(values) {
+        let chooses = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
+        links.push((name, (chooses.name(), values.get(chooses)), Role::Controller));
+    }
+    if listener::has_role(values, "broker") {
+        let chooses = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
+        links.push((listener::inter_broker(values)?, (chooses.name(), values.get(chooses)), Role::Client));
+    }
+    Ok(links)
 }
 
 /// Returns whether the cluster may have other nodes.

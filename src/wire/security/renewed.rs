@@ -27,6 +27,8 @@ struct Last<C> {
     files: Vec<(String, Option<Changed>)>,
     /// The configuration, or why there has been none yet.
     config: Result<Arc<C>, SetupError>,
+    /// Why the files could not be read after their last change.
+    unreadable: Option<SetupError>,
 }
 
 impl<C> fmt::Debug for Renewed<C> {
@@ -41,7 +43,7 @@ impl<C> Renewed<C> {
         read: impl Fn(&TlsSettings) -> Result<Arc<C>, SetupError> + Send + Sync + 'static,
     ) -> Renewed<C> {
         let (files, config) = (stamps(&settings), read(&settings));
-        Renewed { read: Box::new(read), last: Mutex::new(Last { settings, files, config }) }
+        Renewed { read: Box::new(read), last: Mutex::new(Last { settings, files, config, unreadable: None }) }
     }
 
     /// Returns the configuration.
@@ -64,10 +66,18 @@ impl<C> Renewed<C> {
         match (self.read)(&last.settings) {
             Ok(config) => {
                 tracing::info!("read changed certificates");
-                last.config = Ok(config);
+                (last.config, last.unreadable) = (Ok(config), None);
             }
-            Err(error) => tracing::warn!(%error, "could not read changed certificates: the old ones stay in use"),
+            Err(error) => {
+                tracing::warn!(%error, "could not read changed certificates: the old ones stay in use");
+                last.unreadable = Some(error);
+            }
         }
+    }
+
+    /// Returns why the files could not be read after their last change.
+    pub(super) fn unreadable(&self) -> Option<SetupError> {
+        self.last.lock().unreadable.clone()
     }
 
     /// Follows new settings. Returns whether they differ from the old ones.
@@ -80,7 +90,7 @@ impl<C> Renewed<C> {
             return Ok(false);
         }
         let (files, config) = (stamps(&settings), (self.read)(&settings)?);
-        *last = Last { settings, files, config: Ok(config) };
+        *last = Last { settings, files, config: Ok(config), unreadable: None };
         Ok(true)
     }
 }

@@ -20,6 +20,8 @@ message! {
         reports_log_ends: bool [0+] tag 10000,
         /// Not Kafka's: its replicas of partitions without a leader.
         log_ends: Vec<ReplicaLogEnd> [0+] tag 10001,
+        /// Not Kafka's: whether its disk has no room for records.
+        is_full: bool [0+] tag 10002,
     }
 
     /// Where the log of a replica ends.
