@@ -1476,7 +1476,9 @@ class Disk:
             If `times` is given and the broker does not run.
         """
     def fill(self, files: str | None = None, times: int | None = None) -> None:
-        """Let the disk be full from now on: operations that need space fail, and operations that free space succeed.
+        """Let the disk be full from now on: the broker refuses records, and keeps its reserve for everything else.
+
+        With `files` or `times`, those writes find no space, whatever they are for.
 
         Parameters
         ----------

@@ -179,6 +179,21 @@ impl ActiveController {
         }
     }
 
+    /// Records whether a broker's disk is full, and if it is, moves its partitions to replicas that have room.
+    pub(super) async fn note_room(&self, id: NodeId, is_full: bool) {
+        // The first step records the state, and the second moves the partitions.
+        for _ in 0..2 {
+            if self.metadata.read(|image| plan::report_room(image, id, is_full).is_empty()) {
+                return;
+            }
+            let decide = move |image: &Image| Ok(((), plan::report_room(image, id, is_full)));
+            if let Err(refusal) = self.metadata.change(decide, false).await {
+                // The next heartbeat tries again.
+                return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
+            }
+        }
+    }
+
     /// Periodically moves leadership back to preferred leaders.
     async fn balance_leaders(&self) {
         let values = self.node.values();

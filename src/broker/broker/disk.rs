@@ -1,14 +1,16 @@
 //! What a broker does when its disk fails.
 //!
-//! Apache Kafka halts a broker when the last of its log dirs fails, also when the disk is full. This broker has a
-//! single log dir. So:
+//! A disk that is full has not failed. The broker refuses records ([`Room`]), frees what it can, and reports it to the
+//! controller, which moves its partitions to replicas that have room ([`watch_room`]).
+//!
+//! Apache Kafka halts a broker when the last of its log dirs fails. This broker has a single log dir. So:
 //!
 //! | other brokers | what this broker does |
 //! |---|---|
 //! | there are others that may lead | it ends at once, as if it were killed: they take over its partitions, and it never acknowledged what it had not written |
 //! | there are none | it continues, and refuses requests that it cannot write or read for (KAFKA_STORAGE_ERROR) until the disk works again: its end would help no client |
 //!
-//! Any failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
+//! Any other failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
 //! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
 //!
 //! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), unless the
@@ -20,17 +22,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_config::{Values, broker as key};
 use strandline_log::fs::watched::WatchedFs;
 use strandline_log::fs::{OpenMode, SharedFs};
+use strandline_log::room::{Reserve, Room};
 use tokio::sync::watch;
 
 use super::Broker;
+use super::lifecycle::Lifecycle;
 use super::metadata::ClusterMetadata;
+use super::partitions::Partitions;
 
 /// The file that the probe writes. Its content means nothing.
 const PROBE: &str = ".disk-probe";
 /// The pause between two probes.
 const BETWEEN_PROBES: Duration = Duration::from_secs(5);
+/// The pause between two measurements of the free space.
+const BETWEEN_MEASUREMENTS: Duration = Duration::from_secs(1);
+/// How long a broker waits before it reports a full disk. Its followers copy its last records meanwhile, so that it need not
+/// truncate them as a follower, which takes space.
+const LAST_RECORDS: Duration = Duration::from_millis(300);
+
+/// Returns the reserve in a broker's configs.
+pub(super) fn reserve(values: &Values) -> Reserve {
+    let bytes = u64::try_from(values.get(key::LOG_DIR_RESERVE_BYTES)).unwrap_or(0);
+    Reserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
+}
+
+/// Measures the free space until the broker stops. While the disk is full, it frees what is deleted or due for retention.
+pub(super) async fn watch_room(partitions: Arc<Partitions>, lifecycle: Arc<Lifecycle>, failures: DiskFailures) {
+    let (node, room) = (&partitions.node, &partitions.room);
+    let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
+    while pause(BETWEEN_MEASUREMENTS).await.is_some() {
+        let (working, failures) = (partitions.clone(), failures.clone());
+        let measuring = node.shutdown.blocking(move || {
+            working.room.measure();
+            if working.room.was_full() && working.metadata.has_joined() {
+                working.free_space();
+                working.room.measure();
+            }
+            if let Some(partition) = working.room.take_exhaustion().then(|| working.replicas.failed_log()).flatten() {
+                failures.0.send_replace(Some(format!("{partition}: a write found no space, and could not be undone")));
+            }
+        });
+        measuring.await;
+        if room.was_full() && !lifecycle.reports_full() {
+            pause(LAST_RECORDS).await;
+        }
+        lifecycle.report_full(room.was_full());
+    }
+}
 
 /// Finds out whether the disk hangs, also while nothing else is written.
 #[derive(Debug, Default)]
@@ -78,10 +119,10 @@ impl DiskProbe {
 pub(super) struct DiskFailures(Arc<watch::Sender<Option<String>>>);
 
 impl DiskFailures {
-    /// Wraps a file system, so that its failures are recorded here.
-    pub(super) fn watch(&self, under: SharedFs) -> SharedFs {
+    /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
+    pub(super) fn watch(&self, under: SharedFs, room: Arc<Room>) -> SharedFs {
         let failures = self.clone();
-        WatchedFs::of(under, move |path, error| {
+        WatchedFs::with_room(under, room, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }

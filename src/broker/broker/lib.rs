@@ -19,12 +19,13 @@
 //! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
 //! | [`TableService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
 //! | `Lifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
+//! | `Health` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
 //! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
 //!
 //! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
 //! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
 //! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
-//! returns the state of all this as numbers, `disk` decides what happens if the disk fails, and `request_faults`,
+//! returns the state of all this as numbers, `disk` decides what happens if the disk fails or is full, and `request_faults`,
 //! `request_log`, `releases` and `end_session` are for tests of clients.
 
 mod access;
@@ -38,6 +39,7 @@ mod end_session;
 mod fetching;
 #[doc(hidden)]
 pub mod handlers;
+mod health;
 mod lifecycle;
 mod metadata;
 mod metrics;
@@ -80,6 +82,7 @@ use coordinators::Coordinators;
 use disk::DiskFailures;
 use fetching::fetch_session::FetchSessions;
 use fetching::follower_sessions::FollowerSessions;
+use health::Health;
 use lifecycle::Lifecycle;
 use metadata::ClusterMetadata;
 use metrics::Lags;
@@ -125,6 +128,7 @@ pub struct Broker {
     schemas: Arc<SchemaRegistry>,
     tables: Option<Arc<dyn TableService>>,
     lifecycle: Arc<Lifecycle>,
+    health: Arc<Health>,
     active_controller: Arc<ActiveController>,
     fetch_sessions: FetchSessions,
     follower_sessions: FollowerSessions,

@@ -7,7 +7,8 @@
 //! stops          after a controlled shutdown: it waits until other brokers lead its partitions
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
-//! again. A broker whose disk hangs requests to be fenced: it cannot learn of new partitions, or of other leaders.
+//! again. A broker whose disk hangs requests to be fenced: it cannot learn of new partitions, or of other leaders. So does
+//! one whose disk is so full that its metadata falls behind.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,9 +18,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
-use strandline_config::listener::{self, Role};
 use strandline_metadata::Refusal;
-use strandline_metadata::image::BrokerImage;
 use strandline_metadata::plan::{self, Registration};
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::ErrorCode;
@@ -33,6 +32,7 @@ use tokio::sync::Notify;
 
 use super::Broker;
 use super::disk::DiskProbe;
+use super::health;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::Partitions;
@@ -64,6 +64,8 @@ pub(super) struct Lifecycle {
     hurry: Notify,
     /// Whether this broker is stopping. Each heartbeat says so from then on.
     leaves: AtomicBool,
+    /// Whether heartbeats report that the disk is full.
+    is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     recovers: AtomicBool,
     /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
@@ -72,30 +74,6 @@ pub(super) struct Lifecycle {
 }
 
 impl Broker {
-    /// Checks whether this node takes part in its cluster: a broker may lead partitions, and a node that is only a
-    /// controller knows the quorum's leader.
-    ///
-    /// # Errors
-    /// What the node waits for.
-    pub fn readiness(&self) -> Result<(), String> {
-        let id = self.node.id;
-        if self.node.shutdown.has_begun() {
-            return Err(format!("node {id} is stopping"));
-        }
-        if listener::bound(&self.node.properties, Role::Client).is_ok_and(|listeners| listeners.is_empty()) {
-            let leadership = self.metadata.controller.leader().borrow().clone();
-            let is_led = leadership.is_us || leadership.leader.is_some();
-            return if is_led { Ok(()) } else { Err(format!("controller {id} does not know the quorum's leader")) };
-        }
-        if !self.metadata.has_joined() {
-            return Err(format!("broker {id} has not joined its cluster yet"));
-        }
-        match self.metadata.read(|image| image.broker(id).is_some_and(BrokerImage::is_active)) {
-            true => Ok(()),
-            false => Err(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
-        }
-    }
-
     /// Registers the broker with the endpoints that clients connect to, and waits until it is unfenced and may lead
     /// partitions.
     ///
@@ -110,6 +88,7 @@ impl Broker {
             self.metadata.joined();
             // This also removes partitions that were moved away before this start.
             self.metadata.published().await;
+            self.health.count_strays().await;
             self.coordinators.load_all();
             self.node.shutdown.spawn(self.lifecycle.clone().beat());
             Ok(())
@@ -127,6 +106,7 @@ impl Lifecycle {
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
             leaves: AtomicBool::new(false),
+            is_full: AtomicBool::new(partitions.room.was_full()),
             recovers: AtomicBool::new(false),
             awaited_write: Mutex::default(),
             probe: Arc::default(),
@@ -257,7 +237,8 @@ impl Lifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            want_fence: !knows_itself || self.disk_hangs(),
+            want_fence: !knows_itself || self.disk_hangs() || self.reports_full() && self.is_behind(),
+            is_full: self.reports_full(),
             want_shut_down,
             reports_log_ends: true,
             log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
@@ -277,6 +258,24 @@ impl Lifecycle {
             },
             Err(code) => Err(Refusal::new(code, "no controller answered a heartbeat")),
         }
+    }
+
+    /// Returns whether heartbeats report that the disk is full.
+    pub(super) fn reports_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the disk is full, and reports a change at once.
+    pub(super) fn report_full(&self, is_full: bool) {
+        if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
+            self.hurry_heartbeat();
+        }
+    }
+
+    /// Returns whether this node hears from the quorum, and has not applied its changes for too long.
+    fn is_behind(&self) -> bool {
+        let contact = self.metadata.controller.contact();
+        contact.lag > 0 && contact.metadata_age.saturating_sub(contact.age) > health::max_age(&self.node.values())
     }
 
     /// Returns whether one write has taken too long. The active controller cannot fence itself while its metadata log waits.

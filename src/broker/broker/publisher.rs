@@ -26,8 +26,8 @@ use super::metadata::configs::{ThrottledLists, log_config, throttle_rates, warn_
 use super::node::Node;
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
-use super::remote_store;
 use super::telemetry::Telemetry;
+use super::{disk, remote_store};
 
 /// What a sequence of records affects.
 #[derive(Debug, Default)]
@@ -172,6 +172,9 @@ impl Publisher {
             }
         };
         let may_be_from_a_client = touched.may_be_from_a_client();
+        if touched.brokers {
+            self.note_full_disks();
+        }
         self.partitions.until_opened().await;
         if !touched.removed.is_empty() {
             self.topics_removed(touched.removed, known).await;
@@ -198,6 +201,7 @@ impl Publisher {
 
     /// Carries out the whole image: at the start, and after a snapshot replaced the image.
     async fn publish_all(&self, known: &mut Known) {
+        self.note_full_disks();
         self.partitions.until_opened().await;
         let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
         let (gone, partitions) = self.metadata.read(|image| {
@@ -253,6 +257,10 @@ impl Publisher {
         for (topic, indexes) in coordinated {
             self.coordinators.leaders_changed(topic, &indexes);
         }
+    }
+
+    fn note_full_disks(&self) {
+        self.partitions.replicas.set_any_full(self.metadata.read(|image| image.brokers().any(|broker| broker.is_full)));
     }
 
     fn hurry_heartbeat_if_fenced(&self) {
@@ -311,6 +319,8 @@ impl Publisher {
                 if let Some(remote_segments) = &self.partitions.remote_segments {
                     remote_segments.configure(&values);
                 }
+                let (room, reserve) = (self.partitions.room.clone(), disk::reserve(&values));
+                self.node.shutdown.blocking(move || room.set_reserve(reserve)).await;
                 self.node.values.send_replace(Arc::new(values));
                 self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
                 self.coordinators.group_configs_changed();

@@ -17,6 +17,7 @@ use strandline_controller::{
 };
 use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
+use strandline_log::room::Room;
 use strandline_log::{Handles, LogDir, StorageError};
 use strandline_metadata::plan;
 use strandline_metrics::Metrics;
@@ -33,6 +34,7 @@ use super::coordinators::Coordinators;
 use super::disk::DiskFailures;
 use super::fetching::fetch_session::FetchSessions;
 use super::fetching::follower_sessions::FollowerSessions;
+use super::health::Health;
 use super::lifecycle::Lifecycle;
 use super::metadata::ClusterMetadata;
 use super::partitions::{Partitions, background, replication};
@@ -47,7 +49,7 @@ use super::shares::SharePartitions;
 use super::tables::{BrokerHandle, TableProvider};
 use super::telemetry::Telemetry;
 use super::tiered::{self, RemoteSegments};
-use super::{Broker, Node, active_controller, remote_store};
+use super::{Broker, Node, active_controller, disk, remote_store};
 
 /// How many files and maps of logs stay open at most.
 const MAX_OPEN_FILES: usize = 512;
@@ -119,7 +121,9 @@ impl Broker {
             let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
                 options;
             let disk_failures = DiskFailures::default();
-            let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system));
+            let root = PathBuf::from(rules::data_dirs(&properties).first().cloned().unwrap_or_default());
+            let room = Arc::new(Room::new(file_system.clone(), root, disk::reserve(&properties), durable));
+            let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system, room.clone()));
             let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
             rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
@@ -215,8 +219,9 @@ impl Broker {
             });
             let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
             let opening = {
-                let (clock, metrics) = (node.clock.clone(), node.metrics.clone());
+                let (clock, metrics, room) = (node.clock.clone(), node.metrics.clone(), room.clone());
                 blocking(move || {
+                    room.measure();
                     let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
                     if !alone {
                         replicas.find_short_logs();
@@ -245,6 +250,7 @@ impl Broker {
                 node: node.clone(),
                 metadata: metadata.clone(),
                 replicas,
+                room,
                 remote_segments,
                 store_checkpoint,
             });
@@ -271,6 +277,7 @@ impl Broker {
                     follower_sessions: FollowerSessions::new(slots),
                     access,
                     active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
+                    health: Arc::new(Health::new(partitions.clone())),
                     lifecycle: Arc::new(Lifecycle::new(&partitions, to_controller.clone())),
                     node,
                     metadata,
@@ -301,6 +308,9 @@ impl Broker {
             publisher.start();
             active_controller::start(&broker.active_controller);
             background::start(&broker.partitions);
+            let failures = broker.disk_failures.clone();
+            broker.node.shutdown.spawn(disk::watch_room(broker.partitions.clone(), broker.lifecycle.clone(), failures));
+            broker.node.shutdown.spawn(broker.health.clone().watch());
             if durable && !alone {
                 let root = broker.partitions.replicas.root().to_owned();
                 broker.node.shutdown.spawn(broker.lifecycle.probe.clone().run(

@@ -92,9 +92,10 @@ impl Controller {
                 Ok(request) => request,
                 Err(error) => return refuse(unreadable(&error)),
             };
+            let committed = request.leader_commit;
             if self.core.follows(&request.vote) {
                 // openraft responds when the disk has the entries. A slow disk is no reason for an election.
-                self.core.note_leader(leader);
+                self.core.note_leader(leader, committed);
                 if wire::is_sign_of_life(&request) {
                     return wire::encode_append_response(&AppendEntriesResponse::Success);
                 }
@@ -102,7 +103,7 @@ impl Controller {
             match self.core.raft().append_entries(request).await {
                 Ok(response) => {
                     if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                        self.core.note_leader(leader);
+                        self.core.note_leader(leader, committed);
                     }
                     wire::encode_append_response(&response)
                 }
@@ -127,7 +128,7 @@ impl Controller {
             match self.core.raft().install_snapshot(request).await {
                 Ok(response) => {
                     if response.vote == vote {
-                        self.core.note_leader(leader);
+                        self.core.note_leader(leader, None);
                     }
                     QuorumSnapshotResponse { vote: wire::encode_vote(&response.vote), ..Default::default() }
                 }

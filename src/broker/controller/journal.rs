@@ -16,7 +16,7 @@
 //!
 //! A log from an earlier Strandline version or a single Apache Kafka node has no entry indexes. All of it counts as
 //! committed, by a quorum of only this node. Opening it reads the image and writes a snapshot with the missing
-//! information.
+//! information. For Kafka's log, that snapshot begins another log (`from_kafka`).
 //!
 //! Crash: the log recovers like any other, by truncation at the first incomplete batch. No response had been sent for
 //! the lost entries, neither to a client nor to a leader. A snapshot is written after the log up to it is synced, and
@@ -40,7 +40,7 @@ use super::batches::{self, parse};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::{Content, Entry, LogId, StoredMembership, Vote, Voter, log_id, membership};
-use super::{SnapshotLimits, vote};
+use super::{SnapshotLimits, from_kafka, vote};
 
 /// How many bytes of the log are read at a time.
 const READ: usize = 8 << 20;
@@ -125,11 +125,14 @@ impl Journal {
             segment_ms: i64::MAX,
             ..LogConfig::default()
         };
-        let (mut log, report) = dir.open_log(id.clone(), config, now)?;
+        let (log, report) = dir.open_log(id.clone(), config, now)?;
         for note in &report.notes {
             tracing::warn!(partition = %id, "{note}");
         }
-        log.set_topic_id(Uuid::METADATA_TOPIC)?;
+        if dir.topic_id(&id)? != Some(Uuid::METADATA_TOPIC) {
+            log.set_topic_id(Uuid::METADATA_TOPIC)?;
+        }
+        let mut log = from_kafka::own_log(dir, log, now)?;
         let fs = dir.handles().fs().clone();
         let newest = snapshot::newest(fs.as_ref(), log.dir())?;
         if let Some((id, _)) = &newest
@@ -157,7 +160,7 @@ impl Journal {
             snapshot: None,
             snapshot_time: now,
         };
-        let restored = journal.restore(newest, node, now)?;
+        let restored = journal.restore(dir, newest, node, now)?;
         journal.check_end()?;
         Ok((journal, restored))
     }
@@ -193,6 +196,7 @@ impl Journal {
 
     fn restore(
         &mut self,
+        dir: &LogDir,
         newest: Option<(SnapshotId, Bytes)>,
         node: &Voter,
         now: Timestamp,
@@ -226,7 +230,7 @@ impl Journal {
                     Some((id, content)) => (id, content.image),
                     None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, Image::default()),
                 };
-                self.adopt(id, image, node, now)
+                self.adopt(dir, id, image, node, now)
             }
         };
         restored.map(|restored| Restored { own, ..restored })
@@ -245,6 +249,7 @@ impl Journal {
     /// them.
     fn adopt(
         &mut self,
+        dir: &LogDir,
         id: SnapshotId,
         mut image: Image,
         node: &Voter,
@@ -252,6 +257,8 @@ impl Journal {
     ) -> Result<Restored, ControllerError> {
         let mut end = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
+        // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
+        let mut is_kafkas = false;
         while end < reader.log_end_offset() {
             let read = reader.read(end, READ, Offset::MAX, true)?;
             for batch in batches_in(&read.records) {
@@ -266,9 +273,16 @@ impl Journal {
                     }
                 }
                 end = batch.next_offset();
+                is_kafkas |= batch.is_control();
             }
         }
         let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
+        is_kafkas |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
+        if is_kafkas {
+            self.log = from_kafka::continue_beside(dir, &mut self.log, end, now)?;
+            let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
+            skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
+        }
         let last = log_id(epoch, 0);
         let voters = membership(&[BTreeSet::from([node.id])], BTreeMap::from([(node.id, node.clone())]));
         let membership = StoredMembership::new(Some(last), voters);
@@ -279,6 +293,9 @@ impl Journal {
         self.log.flush(now)?;
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
         self.snapshot = Some(Saved { id, last, membership: membership.clone(), unwritten: None });
+        if is_kafkas {
+            from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
+        }
         self.since_snapshot = 0;
         self.clean_up(true, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");

@@ -14,6 +14,8 @@
 //! | how controllers communicate | [`network`], `transport`, `wire`, `answers` |
 //! | how a leader is elected | `election` |
 //! | the leader, when it may decide, and when it resigns | `leadership` |
+//! | how old this node's knowledge of the quorum is | `contact` |
+//! | how Apache Kafka's metadata is taken over, and kept | `from_kafka` |
 //! | the voters and observers | `membership` |
 //! | how a cluster begins, and how a node joins it | `founding`, `joining` |
 //! | why a node never leads a second cluster | `identity` |
@@ -27,10 +29,12 @@
 
 mod answers;
 mod batches;
+mod contact;
 mod control;
 mod election;
 mod error;
 mod founding;
+mod from_kafka;
 mod identity;
 mod joining;
 mod journal;
@@ -67,7 +71,7 @@ use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{NodeId, Offset};
+use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::LogDir;
@@ -75,6 +79,7 @@ use strandline_metadata::{Image, MetadataRecord, Refusal};
 use strandline_protocol::ErrorCode;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use contact::Heard;
 use identity::Identity;
 use joining::Joining;
 use journal::Journal;
@@ -84,6 +89,7 @@ use storage::Store;
 use transport::Connections;
 use types::{Outcome, Proposal, Raft};
 
+pub use contact::Contact;
 pub use error::ControllerError;
 pub use founding::{format_dir, has_lost_metadata, read_metadata, write_metadata};
 pub use leadership::Leadership;
@@ -122,6 +128,7 @@ struct Core {
     last_contact: Mutex<Duration>,
     /// The last other node that sent requests as the leader, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
+    heard: Mutex<Heard>,
     /// Why the last rejected request of each node was rejected.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
     /// Locked while a change is decided, written and applied, so that changes run one after another.
@@ -198,7 +205,8 @@ impl Controller {
             });
             let state = Arc::new(AppliedState::new(restored));
             let waits = connector.clock.clone();
-            let network = network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request)));
+            let network =
+                network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request, 2 * timing.answer)));
             let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
             let alone = is_first_voter && voters.len() == 1;
             let config = timing.openraft(alone)?;
@@ -211,6 +219,7 @@ impl Controller {
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
+                heard: Mutex::new(Heard::new(waits.monotonic())),
                 rejected: Mutex::default(),
                 bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
                 turn: Arc::default(),
@@ -313,6 +322,11 @@ impl Controller {
         last.map(|(id, at)| (id, self.core.clock.monotonic().saturating_sub(at)))
     }
 
+    /// Returns whether this start of the node has applied the record that deletes a topic.
+    pub fn has_deleted(&self, topic_id: Uuid) -> bool {
+        self.core.state.deleted.lock().contains(&topic_id)
+    }
+
     /// Subscribes to all records that are applied from now on. The first message is [`Applied::Snapshot`]: read the
     /// whole image first.
     pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Applied> {
@@ -400,12 +414,6 @@ impl Core {
     fn note_contact(&self) {
         *self.last_contact.lock() = self.clock.monotonic();
         self.contact.notify_one();
-    }
-
-    /// Records that a request from a leader was accepted.
-    fn note_leader(&self, id: NodeId) {
-        *self.last_leader_contact.lock() = Some((id, self.clock.monotonic()));
-        self.note_contact();
     }
 
     async fn carry_out<T>(

@@ -62,6 +62,9 @@ pub(super) struct Peers {
     answered: RwLock<HashMap<NodeId, Answered>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
+    /// The controllers that this node has asked since it last heard from a leader, each with the time of its oldest request
+    /// without a response.
+    unanswered: Mutex<HashMap<NodeId, Option<Duration>>>,
     /// The election in which this node is a candidate.
     pub(super) candidacy: Mutex<Option<Candidacy>>,
     /// Whether this node leads for openraft, but sends no entries (`leadership`).
@@ -96,6 +99,7 @@ impl Peers {
             addresses: RwLock::new(addresses),
             answered: RwLock::default(),
             lost: Mutex::default(),
+            unanswered: Mutex::default(),
             candidacy: Mutex::default(),
             resigned: AtomicBool::new(false),
             probed: Mutex::default(),
@@ -138,6 +142,7 @@ impl Peers {
         let message = wire::encode_vote_request(self.way(&to), request);
         let response = self.ask(&to, self.network.vote(&to, message)).await.ok()?;
         response.error_code.ok().ok()?;
+        self.note_response(to.id);
         Some((wire::read_vote_response(&response).ok()?, response.has_leader))
     }
 
@@ -160,7 +165,32 @@ impl Peers {
         since.is_some_and(|since| self.clock.monotonic().saturating_sub(since) < time)
     }
 
+    /// Returns when a controller last responded to this node as its leader, on the monotonic clock.
+    pub(super) fn answered_at(&self, id: NodeId) -> Option<Duration> {
+        self.answered.read().get(&id).map(|answered| answered.since)
+    }
+
+    /// Returns how long a controller has left this node's requests unanswered; `None` if it got none.
+    pub(super) fn silence_of(&self, id: NodeId) -> Option<Duration> {
+        let since = *self.unanswered.lock().get(&id)?;
+        Some(since.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since)))
+    }
+
+    /// Forgets all requests, because a follower does not repeat them.
+    pub(super) fn forget_silences(&self) {
+        self.unanswered.lock().clear();
+    }
+
+    fn note_request(&self, id: NodeId) {
+        self.unanswered.lock().entry(id).or_default().get_or_insert_with(|| self.clock.monotonic());
+    }
+
+    fn note_response(&self, id: NodeId) {
+        self.unanswered.lock().insert(id, None);
+    }
+
     fn has_answered(&self, id: NodeId, with_all: bool) {
+        self.note_response(id);
         let (at, since) = (self.clock.now(), self.clock.monotonic());
         let mut answered = self.answered.write();
         let known = answered.entry(id).or_insert(Answered { at, caught_up: -1, since });
@@ -180,6 +210,7 @@ impl Peers {
 
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
     async fn ask<R>(&self, to: &Voter, asking: Asking<'_, R>) -> Result<R, Unreachable> {
+        self.note_request(to.id);
         match asking.await {
             Ok(answer) => {
                 if self.lost.lock().remove(&to.id) {
@@ -211,7 +242,8 @@ impl Peers {
     pub(super) async fn hello(&self, to: &Voter, joins: bool, wants_vote: bool) -> Result<QuorumHelloResponse, String> {
         let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
         let request = QuorumHelloRequest { way: self.way(to), cluster_id, joins, wants_vote };
-        self.network.hello(to, request).await
+        self.note_request(to.id);
+        self.network.hello(to, request).await.inspect(|_| self.note_response(to.id))
     }
 
     fn way(&self, target: &Voter) -> QuorumWay {
@@ -290,6 +322,7 @@ impl RaftNetwork<Types> for Way {
         let to = self.peers.located(&self.target);
         let response = self.peers.ask(&to, self.peers.network.snapshot(&to, message)).await?;
         accepted(response.error_code)?;
+        self.peers.note_response(to.id);
         if response.mismatch {
             let (expect, got) = (SnapshotSegmentId { id: id.clone(), offset: 0 }, SnapshotSegmentId { id, offset });
             let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });

@@ -3,7 +3,9 @@
 //! The image changes by one entry at a time, under a lock that readers share. Subscribers get the records of an entry
 //! after they are in the image, in order. A leader's snapshot replaces the image as a whole.
 
+use std::collections::HashSet;
 use std::sync::Arc;
+use strandline_common::ids::Uuid;
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
@@ -35,6 +37,9 @@ pub enum Applied {
     Snapshot,
 }
 
+/// How many deleted topics are remembered. A broker asks for them once, when it has caught up.
+const MAX_DELETED: usize = 100_000;
+
 /// The applied state.
 #[derive(Debug)]
 pub(super) struct AppliedState {
@@ -45,6 +50,8 @@ pub(super) struct AppliedState {
     pub(super) applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,
+    /// The ids of the first [`MAX_DELETED`] topics that were deleted by the entries since the start.
+    pub(super) deleted: Mutex<HashSet<Uuid>>,
 }
 
 #[derive(Debug, Clone)]
@@ -64,6 +71,7 @@ impl AppliedState {
             subscribers: Mutex::default(),
             applied: watch::Sender::new(last),
             snapshot_due: Notify::new(),
+            deleted: Mutex::default(),
         }
     }
 
@@ -105,6 +113,12 @@ impl AppliedState {
                 let mut image = self.image.write();
                 for (offset, record) in (offset..).zip(records.iter()) {
                     image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
+                    if let MetadataRecord::RemoveTopic(removed) = record {
+                        let mut deleted = self.deleted.lock();
+                        if deleted.len() < MAX_DELETED {
+                            deleted.insert(removed.topic_id);
+                        }
+                    }
                 }
                 if !is_no_op(&records) {
                     outcome = Outcome::Applied;

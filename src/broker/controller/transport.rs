@@ -1,7 +1,10 @@
 //! The default [`QuorumNetwork`]: controllers communicate over connections.
 //!
-//! There is one connection to each address, opened on first use and reopened after it was closed. The messages are
-//! Strandline's own, and their versions are not negotiated: a node that does not know them closes the connection.
+//! There is one connection to each address, opened on first use. It is replaced if it is closed, or owes a response for too
+//! long. Requests in flight then keep the old one, because a slow disk may still answer them.
+//!
+//! The messages are Strandline's own, and their versions are not negotiated: a node that does not know them closes the
+//! connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,6 +30,7 @@ const VERSION: i16 = 0;
 pub(super) struct Connections {
     connector: Connector,
     timeout: Duration,
+    patience: Duration,
     slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Slot>>>,
 }
 
@@ -34,22 +38,23 @@ pub(super) struct Connections {
 struct Slot(Mutex<Option<Arc<Connection>>>);
 
 impl Connections {
-    /// A connection is closed if a response takes longer than `timeout`.
-    pub(super) fn new(connector: Connector, timeout: Duration) -> Connections {
-        Connections { connector, timeout, slots: parking_lot::Mutex::default() }
+    /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
+    pub(super) fn new(connector: Connector, timeout: Duration, patience: Duration) -> Connections {
+        Connections { connector, timeout, patience, slots: parking_lot::Mutex::default() }
     }
 
     async fn connection(&self, to: &Voter) -> Result<Arc<Connection>, String> {
         let address = (to.host.clone(), to.port);
         let slot = self.slots.lock().entry(address).or_default().clone();
         let mut slot = slot.0.lock().await;
-        if let Some(open) = slot.as_ref().filter(|connection| !connection.is_closed()) {
+        if let Some(open) = slot.as_ref().filter(|connection| connection.is_responsive(self.patience)) {
             return Ok(open.clone());
         }
+        *slot = None;
         let options = ConnectionOptions {
             client_id: Str::from_static("strandline-controller"),
-            connect_timeout: self.timeout,
-            request_timeout: self.timeout,
+            connect_timeout: self.patience,
+            request_timeout: self.patience,
             max_idle: None,
         };
         let opened = Connection::dial(&self.connector, &to.host, to.port, options).await;

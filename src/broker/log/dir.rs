@@ -75,8 +75,8 @@ impl DeletedLog {
 }
 
 impl LogDir {
-    /// Opens and locks the log dir `root`, and creates it if it is missing. `holder` is the process id; another broker
-    /// that finds the log dir locked reports it.
+    /// Opens and locks the log dir `root`, and creates it if it is missing. Removes the folders of partitions that were being
+    /// deleted. `holder` is the process id; another broker that finds the log dir locked reports it.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another broker has locked it, and file system errors.
@@ -91,6 +91,13 @@ impl LogDir {
             }
             lock => lock.map_err(StorageError::io("locking", &path))?,
         };
+        // This comes before the first write, because the disk may be full of them.
+        for entry in fs.list(root).map_err(StorageError::io("listing", root))? {
+            if entry.is_dir && entry.name.ends_with("-delete") {
+                let path = root.join(&entry.name);
+                fs.remove_dir_all(&path).map_err(StorageError::io("removing", &path))?;
+            }
+        }
         lock.set_holder(holder).map_err(StorageError::io("writing", &path))?;
         let mut dir = LogDir {
             root: root.to_owned(),
@@ -198,7 +205,7 @@ impl LogDir {
         Ok(meta)
     }
 
-    /// Returns the partitions that have a folder, in order. Removes the folders of partitions that were being deleted.
+    /// Returns the partitions that have a folder, in order.
     ///
     /// # Errors
     /// File system errors.
@@ -206,10 +213,7 @@ impl LogDir {
         let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
         let mut partitions = Vec::new();
         for entry in entries.into_iter().filter(|entry| entry.is_dir) {
-            if entry.name.ends_with("-delete") {
-                let path = self.root.join(&entry.name);
-                self.fs().remove_dir_all(&path).map_err(StorageError::io("removing", &path))?;
-            } else if entry.name.ends_with("-future") || entry.name.ends_with("-stray") {
+            if entry.name.ends_with("-future") || entry.name.ends_with("-stray") {
                 self.notes.push(format!("{} is ignored", entry.name));
             } else if let Some(partition) = parse_name(&entry.name) {
                 partitions.push(partition);
@@ -219,6 +223,26 @@ impl LogDir {
         }
         partitions.sort_unstable();
         Ok(partitions)
+    }
+
+    /// Returns the folders that were set aside.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn strays(&self) -> Result<Vec<PathBuf>, StorageError> {
+        let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
+        let strays = entries.into_iter().filter(|entry| entry.is_dir && entry.name.ends_with("-stray"));
+        Ok(strays.map(|entry| self.root.join(entry.name)).collect())
+    }
+
+    /// Removes a folder whose log is not open, with its content.
+    ///
+    /// # Errors
+    /// Remaining files are removed when the log dir is opened next.
+    pub fn remove_folder(&self, path: &Path) -> Result<(), StorageError> {
+        let deleted = self.root.join(format!("deleted-0.{:032x}-delete", u128::from_be_bytes(Uuid::random().0)));
+        self.fs().rename(path, &deleted).map_err(StorageError::io("renaming", path))?;
+        self.fs().remove_dir_all(&deleted).map_err(StorageError::io("removing", &deleted))
     }
 
     /// Returns the path of a partition's folder.
@@ -301,6 +325,20 @@ impl LogDir {
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
         Log::open(self.options(partition, config, now))
+    }
+
+    /// As [`LogDir::open_log`], for a log in another folder than that of its name.
+    ///
+    /// # Errors
+    /// As [`Log::open`].
+    pub fn open_log_in(
+        &self,
+        dir: PathBuf,
+        partition: TopicPartition,
+        config: LogConfig,
+        now: Timestamp,
+    ) -> Result<(Log, RecoveryReport), StorageError> {
+        Log::open(LogOptions { dir, ..self.options(partition, config, now) })
     }
 
     /// As [`LogDir::open_log`], but scans the last segment even after a clean shutdown, and truncates it at the first

@@ -97,6 +97,11 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Returns whether an operation found no space on the disk, and may succeed later.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, StorageError::Io { source, .. } if super::room::is_out_of_space(source))
+    }
+
     /// An I/O error while trying `what` on `path`.
     pub fn io<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + use<'a> {
         move |source| StorageError::Io { what, path: path.to_owned(), source }

@@ -3,6 +3,7 @@
 //! ```text
 //! root/                                    LogDir: dir.rs
 //!   .lock  meta.properties  *-checkpoint  .kafka_cleanshutdown
+//!   .disk-reserve                          room.rs
 //!   flights-0/                             Log: log.rs and the files named after what they do
 //!     00000000000000000000.log             segment.rs
 //!     00000000000000000000.index           offset_index.rs, kept by index_file.rs
@@ -48,6 +49,7 @@ mod recovery;
 mod reserve;
 mod retention;
 mod roll;
+pub mod room;
 mod segment;
 mod shared;
 mod tier;

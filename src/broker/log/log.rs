@@ -265,6 +265,11 @@ impl Log {
         partition_metadata::write(self.handles.fs().as_ref(), &self.dir, topic_id)
     }
 
+    /// Returns whether a write has failed and could not be undone, so that the log must be opened again.
+    pub fn needs_reopening(&self) -> bool {
+        self.failed
+    }
+
     /// Renames the log's folder. Readers are not affected.
     ///
     /// # Errors

@@ -3,16 +3,17 @@
 //! Removed records may still be mapped by a reader. So the segment that contains the new end is copied up to there, and
 //! the copy is renamed over the old file. The old file exists as long as readers use it. Later segments are unlinked.
 //!
-//! Crash: segments are removed from the last one backwards, then the truncated one is replaced atomically. A crash at
-//! any step leaves a prefix of the old log, and the follower truncates again.
+//! Crash: the copy is made first, so that a full disk leaves the log as it was. Then segments are removed from the last one
+//! backwards, and the truncated one is replaced atomically. A crash at any step leaves a prefix of the old log, and the follower truncates again.
 
 use std::io::IoSlice;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
-use super::fs::{Durability, OpenMode, with_suffix};
+use super::fs::{Durability, OpenMode, remove_if_there, with_suffix};
 use super::log::{Active, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
@@ -23,7 +24,7 @@ impl Log {
     /// contains the offset is removed as a whole, and the log ends before it.
     ///
     /// # Errors
-    /// If it fails, the log accepts no more writes and must be reopened.
+    /// If the copy fails, nothing has changed. After a later failure the log accepts no more writes, and must be reopened.
     pub fn truncate_to(&mut self, offset: Offset, now: Timestamp) -> Result<bool, StorageError> {
         self.mend()?;
         if offset >= self.log_end {
@@ -43,7 +44,8 @@ impl Log {
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
         } else {
-            self.cut(offset, now).inspect_err(|_| self.failed = true)?;
+            let copy = self.copy_before(offset)?;
+            self.cut(offset, copy, now).inspect_err(|_| self.failed = true)?;
         }
         if !producers.is_empty() && self.log_end == offset {
             self.restore_producers(producers, now).inspect_err(|_| self.failed = true)?;
@@ -58,7 +60,27 @@ impl Log {
         self.reload_producers(now)
     }
 
-    fn cut(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
+    /// Copies the batches before `offset` of the segment that will be the last one. Returns the new file and its length.
+    fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
+        let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
+        let (fs, beside) = (self.handles.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
+        let copy = || {
+            let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
+            let (bytes, file) = (old.slice(0, keep)?, fs.open(&beside, OpenMode::Fresh)?);
+            file.write_at(0, &mut [IoSlice::new(&bytes)])?;
+            file.sync().map(|()| keep)
+        };
+        match copy() {
+            Ok(keep) => Ok((beside, keep)),
+            Err(source) => {
+                // Opening the log removes a file that stays.
+                let _ = remove_if_there(fs.as_ref(), &beside);
+                Err(StorageError::Io { what: "cutting", path: old.path(), source })
+            }
+        }
+    }
+
+    fn cut(&mut self, offset: Offset, (copy, keep): (PathBuf, u64), now: Timestamp) -> Result<(), StorageError> {
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {
             let segment = Arc::clone(self.active_segment());
             self.segments.pop();
@@ -68,8 +90,7 @@ impl Log {
         }
         let old = Arc::clone(self.active_segment());
         let error = || |source| StorageError::Io { what: "cutting", path: old.path(), source };
-        let keep = old.find(offset).map_err(error())?.map_or(old.size(), |info| info.position.into());
-        let cut = self.rewrite(&old, keep).map_err(error())?;
+        let cut = self.replace(&old, &copy, keep).map_err(error())?;
         old.retire();
         let end = cut.next_offset().map_err(error())?;
         self.segments.pop();
@@ -84,17 +105,10 @@ impl Log {
         self.forget_from(end, now)
     }
 
-    /// Copies the first `keep` bytes of a segment to a new file, which then takes the segment's name.
-    fn rewrite(&self, old: &Segment, keep: u64) -> std::io::Result<Segment> {
+    /// Gives the name of a segment to the copy of its first `keep` bytes.
+    fn replace(&self, old: &Segment, copy: &Path, keep: u64) -> std::io::Result<Segment> {
         let fs = self.handles.fs();
-        let path = segment::path(&self.dir, old.base_offset(), LOG);
-        let beside = with_suffix(&path, ".cleaned");
-        let bytes = old.slice(0, keep)?;
-        let file = fs.open(&beside, OpenMode::Fresh)?;
-        file.write_at(0, &mut [IoSlice::new(&bytes)])?;
-        file.sync()?;
-        drop(file);
-        fs.rename(&beside, &path)?;
+        fs.rename(copy, &segment::path(&self.dir, old.base_offset(), LOG))?;
         fs.sync_dir(&self.dir)?;
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.handles, &self.dir, base, keep, self.shape());

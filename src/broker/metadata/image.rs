@@ -141,6 +141,8 @@ pub struct BrokerImage {
     pub features: Vec<(String, i16, i16)>,
     /// Whether its properties have `cordoned.log.dirs`. [`Image::is_cordoned`] also knows the dynamic config.
     pub starts_cordoned: bool,
+    /// Whether its disk has no room for records.
+    pub is_full: bool,
 }
 
 impl BrokerImage {
@@ -537,6 +539,7 @@ impl Image {
             incarnation_id: record.incarnation_id,
             log_dirs: record.log_dirs.clone(),
             starts_cordoned: record.is_cordoned,
+            is_full: record.is_full,
             features: record
                 .features
                 .iter()
@@ -556,6 +559,9 @@ impl Image {
             }
             if record.in_controlled_shutdown != 0 {
                 broker.in_controlled_shutdown = record.in_controlled_shutdown == 1;
+            }
+            if record.is_full != 0 {
+                broker.is_full = record.is_full == 1;
             }
             if !record.log_dirs.is_empty() {
                 broker.log_dirs = record.log_dirs.clone();

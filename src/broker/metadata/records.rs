@@ -35,6 +35,8 @@ message! {
         cordoned_log_dirs: Option<Vec<Uuid>> [4+] tag 1,
         /// Not Kafka's: whether its properties have `cordoned.log.dirs`. Earlier releases skip it.
         is_cordoned: bool [0+] tag 10000,
+        /// Not Kafka's: whether its disk has no room for records.
+        is_full: bool [0+] tag 10001,
     }
 
     /// A broker was removed permanently.
@@ -199,6 +201,8 @@ message! {
         in_controlled_shutdown: i8 [1+] tag 1,
         log_dirs: Vec<Uuid> [2+] tag 2,
         cordoned_log_dirs: Option<Vec<Uuid>> [3+] tag 3,
+        /// Not Kafka's: 1 if its disk has become full, -1 if it has room again.
+        is_full: i8 [0+] tag 10000,
     }
 }
 

@@ -87,6 +87,7 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
         rack: broker.rack.as_deref().map(Str::from),
         fenced: broker.fenced,
         is_cordoned: broker.starts_cordoned,
+        is_full: broker.is_full,
         in_controlled_shutdown: broker.in_controlled_shutdown,
         log_dirs: broker.log_dirs.clone(),
         ..Default::default()

@@ -27,6 +27,9 @@ pub enum WriteError {
         /// The required number.
         needed: usize,
     },
+    /// The disk of this broker, or of a replica that acks=all needs, has no room.
+    #[error("the disk of {0} is full: delete topics or records, or enlarge it")]
+    DiskFull(String),
     /// The log rejected the batch.
     #[error(transparent)]
     Log(#[from] AppendError),
@@ -38,6 +41,7 @@ impl WriteError {
         let error = match self {
             WriteError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
             WriteError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
+            WriteError::DiskFull(_) => return ErrorCode::KAFKA_STORAGE_ERROR,
             WriteError::Log(error) => error,
         };
         match error {
@@ -128,7 +132,7 @@ pub enum FollowError {
     /// The batches are damaged, or do not follow the follower's log. They must be fetched again.
     #[error("could not append the leader's batches: {0}")]
     Refused(AppendError),
-    /// The disk failed. The partition is not followed until the next leader epoch.
+    /// The disk failed. Unless it is only full, the partition is not followed until the next leader epoch.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

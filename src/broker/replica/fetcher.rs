@@ -481,6 +481,11 @@ impl Task {
                 tracing::error!(partition = %id, leader, offset, %error, "rejected records from a leader");
                 self.rest(key);
             }
+            // Some batches may have been appended, so the position is read from the log again.
+            Err(FollowError::Storage(error)) if error.is_out_of_space() => {
+                self.follow(partition.clone()).await;
+                self.rest(key);
+            }
             Err(error) => self.give_up(key, partition, &error),
         }
     }

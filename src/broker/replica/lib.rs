@@ -10,6 +10,7 @@
 //! | how a follower fetches | `fetcher`, with the plan of `session`, over a `link`; `lost` if that breaks |
 //! | how replication is throttled | `throttle`, with its `quota`s |
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
+//! | what changes while a disk is full | `full_disk` |
 //! | the state of all logs at one moment, for a copy | `cut` |
 //!
 //! This module does not know about groups, authorization or the controller. Requests to change the ISR are sent through
@@ -20,6 +21,7 @@ mod cut;
 mod error;
 mod fetcher;
 mod following;
+mod full_disk;
 mod isr;
 mod link;
 mod log_ends;

@@ -17,6 +17,8 @@ use super::fetcher::{Asking, LeaderLink, Leaders, LinkError};
 const BY_ID: i16 = 13;
 /// The first version of Fetch that contains the follower's broker epoch.
 const WITH_BROKER_EPOCH: i16 = 15;
+/// How long connecting may take. After a network cut, a new attempt succeeds sooner than one that TCP keeps repeating.
+const CONNECT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
 pub type AddressOf = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
@@ -66,7 +68,7 @@ impl Link {
         *known = None;
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}-fetcher-{}", self.all.local, self.leader)),
-            connect_timeout: self.all.timeout,
+            connect_timeout: self.all.timeout.min(CONNECT),
             request_timeout: self.all.timeout,
             max_idle: None,
         };

@@ -6,8 +6,8 @@
 //! partition with a folder must have been opened, and so recovered, since then ([`ReplicaManager::recover_all`] does
 //! that).
 //!
-//! Folders of partitions that are not in the cluster metadata are renamed with Kafka's suffix `-stray`, and never
-//! removed, because the metadata may be wrong.
+//! Folders of partitions that are not in the cluster metadata are renamed with Kafka's suffix `-stray`, because the
+//! metadata may be wrong (`strays`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -259,6 +259,7 @@ impl ReplicaManager {
                 }
             }
         }
+        self.empty_trash_if_full();
         self.forget(&removed)
     }
 

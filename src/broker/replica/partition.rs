@@ -249,7 +249,7 @@ impl Partition {
 
     /// Returns a function that checks whether a broker may join the ISR.
     pub(super) fn eligible(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
-        |node, epoch| self.shared_state.is_eligible(node, epoch)
+        |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
     }
 
     /// Requests to remove followers that fell behind from the ISR.
@@ -386,6 +386,7 @@ impl Partition {
         let Role::Leading(leadership) = &mut inner.role else {
             return Err(WriteError::NotLeader(self.leader_hint()));
         };
+        self.check_room(admission.origin, all)?;
         if all && leadership.in_sync() < leadership.needed() {
             let (in_sync, needed) = (leadership.in_sync(), leadership.needed());
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });

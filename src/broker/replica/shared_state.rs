@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 
 use super::error::FollowError;
 use super::following::Position;
+use super::full_disk::Disks;
 use super::throttle::Throttles;
 
 /// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
@@ -52,6 +53,7 @@ pub(super) struct SharedState {
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrRequest>>>,
     cutting: OnceLock<Cutting>,
     pub(super) metrics: Metrics,
+    pub(super) disks: Disks,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
 }
@@ -69,6 +71,7 @@ impl SharedState {
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
             metrics,
+            disks: Disks::default(),
             has_new_log_start: AtomicBool::new(false),
         })
     }

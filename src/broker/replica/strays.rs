@@ -1,4 +1,5 @@
-//! Folders that may belong to another topic: they are renamed with the suffix `-stray`, and never removed.
+//! Folders that may belong to another topic: they are renamed with the suffix `-stray`. One is only removed if this node has
+//! read the record that deletes its topic id. That the metadata lacks a topic is no reason.
 //!
 //! A folder has no topic id after a power loss, or if an old version of Apache Kafka wrote it. It may then be that of a
 //! deleted topic with the same name. Leader epochs do not show this, because they begin at 0 in each topic.
@@ -8,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_log::{Log, LogDir, StorageError};
+use strandline_log::{Log, LogDir, StorageError, partition_metadata};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -42,6 +43,29 @@ impl ReplicaManager {
         }
         let is_doubtful = self.dir.topic_id(&spec.id).is_ok_and(|id| id != Some(spec.topic_id));
         is_doubtful && self.deferred.lock().as_mut().map(|deferred| deferred.insert(spec.id.clone())).is_some()
+    }
+
+    /// Removes the folders that are not open, set aside or not, for whose topic id `is_deleted` returns `true`.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remove_deleted(&self, is_deleted: impl Fn(Uuid) -> bool) -> Result<(), StorageError> {
+        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        let mut removed = BTreeSet::new();
+        for id in &closed {
+            let _claim = self.openings.claim(id);
+            if self.dir.topic_id(id)?.is_some_and(&is_deleted) && self.closed.lock().remove(id) {
+                self.dir.remove_folder(&self.dir.path_of(id))?;
+                tracing::info!(partition = %id, "removed the folder of a topic that was deleted while this broker was down");
+                removed.insert(id.clone());
+            }
+        }
+        for path in self.dir.strays()? {
+            if partition_metadata::read(self.dir.handles().fs().as_ref(), &path)?.is_some_and(&is_deleted) {
+                self.dir.remove_folder(&path)?;
+            }
+        }
+        self.forget(&removed)
     }
 
     /// Decides on a folder without a topic id.

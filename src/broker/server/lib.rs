@@ -118,6 +118,7 @@ impl Server {
     /// Accepts connections and serves them until the broker's shutdown begins.
     pub fn start(self, broker: Arc<Broker>, clock: SharedClock) {
         let shutdown = broker.node().shutdown.clone();
+        broker.watch_certificates(&self.spec.endpoint.name, &self.security);
         if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
             let (keeping, stopping) = (issuer.keep_current(self.transport.clone(), clock.clone()), shutdown.clone());
             shutdown.spawn(async move {

@@ -27,11 +27,20 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
 
     @contextmanager
     def full(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
+        told = node.log.read_text().count("is full")
         with disks[node.number].full(dice.randrange(1 << 20)):
-            traffic.until(f"{node.number}, whose disk is full, stops by itself", node.has_ended)
+            if kind is Ours:
+                traffic.until(
+                    f"{node.number} notices its full disk", lambda: node.log.read_text().count("is full") > told
+                )
+            else:
+                traffic.until(f"{node.number}, whose disk is full, stops by itself", node.has_ended)
             yield
-        node.kill()
-        nodes.start(node)
+        if kind is Ours:
+            assert not node.has_ended()
+        else:
+            node.kill()
+            nodes.start(node)
 
     faults = {**partitions.faults(network, dice), "full disk": full}
     data_dirs = {number: disk.at / "data" for number, disk in disks.items()}

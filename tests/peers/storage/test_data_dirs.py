@@ -154,3 +154,20 @@ def test_our_broker_opens_a_data_dir_of_kafka(end: str, kept: Kept, tmp_path: Pa
     before, after = ({name: found[name] for name in found if name not in forgotten} for found in (kept.answers, after))
     if before != after:
         pytest.fail(difference(before, after, "Apache Kafka", "strandline on its files"), pytrace=False)
+
+
+def test_kafka_starts_again_on_a_data_dir_that_our_broker_has_served(tmp_path: Path) -> None:
+    def add(broker: Broker, value: str) -> list[bytes | None]:
+        try:
+            with sl.connect(broker.bootstrap) as client, client.producer() as producer:
+                producer.send("orders", value).result()
+                return [one.value for one in client.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)]
+        finally:
+            broker.stop()
+
+    kafka = start_kafka(tmp_path / "kafka")
+    create(kafka.bootstrap, "orders")
+    add(kafka, "1")
+    assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "2") == [b"1", b"2"]
+    assert add(start_kafka(tmp_path / "kafka"), "3") == [b"1", b"2", b"3"]
+    assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "4") == [b"1", b"2", b"3", b"4"]

@@ -19,22 +19,21 @@ def values(cluster: sl.Cluster, topic: str) -> list[int]:
     return [int(message.value or b"") for message in consumer]
 
 
-@pytest.mark.parametrize("how", ["fail", "fill"])
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, how: str, whose: str) -> None:
+def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
     leads = three.wait_leader("t")
     victim = three.brokers[leads if whose == "leader" else (leads + 1) % 3]
     with three.producer(acks="all") as producer:
         for number in range(20):
             producer.send("t", str(number)).result()
-        getattr(three.disk(victim.id), how)()
+        three.disk(victim.id).fail()
         for number in range(20, 40):
             producer.send("t", str(number)).result()
         victim.wait_down()
         assert victim.state == "died"
         assert "its disk failed, and others can lead" in (victim.reason or "")
-        assert ("No space left on device" if how == "fill" else "Input/output error") in (victim.reason or "")
+        assert "Input/output error" in (victim.reason or "")
         assert victim.exit_code == (None if victim.log == [] else 1)
         assert three.wait_leader("t", not_in={victim.id}) != victim.id
         # The disk is still broken.
@@ -48,6 +47,23 @@ def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, h
     # The restarted broker has caught up.
     [partition] = three.topic("t").describe().partitions
     assert partition.log_ends == dict.fromkeys(partition.replicas, 41)
+
+
+@pytest.mark.parametrize("whose", ["leader", "follower"])
+def test_a_broker_whose_disk_is_full_stays_up_and_others_take_the_records(three: sl.Cluster, whose: str) -> None:
+    three.create_topic("t", replication_factor=3, min_insync_replicas=2)
+    leads = three.wait_leader("t")
+    victim = three.brokers[leads if whose == "leader" else (leads + 1) % 3]
+    with three.producer(acks="all") as producer:
+        three.disk(victim.id).fill()
+        for number in range(20):
+            producer.send("t", str(number)).result()
+        assert three.wait_leader("t", not_in={victim.id}) != victim.id
+        assert victim.state == "running"
+        three.disk(victim.id).heal()
+        three.wait_healthy()
+        producer.send("t", "20").result()
+    assert values(three, "t") == list(range(21))
 
 
 def test_a_partial_write_is_truncated_and_the_log_stays_usable(three: sl.Cluster) -> None:
@@ -155,8 +171,8 @@ def test_invalid_arguments_are_refused() -> None:
         with pytest.raises(RuntimeError, match="does not run"):
             disk.fail(times=1)
         assert repr(disk) == f"<Disk of broker {alone.id}>"
-        disk.fill()
-        with pytest.raises(sl.errors.KafkaStorageError, match="No space left on device"):
+        disk.fail()
+        with pytest.raises(sl.errors.KafkaStorageError, match="Input/output error"):
             alone.start()
         disk.heal()
         alone.start()

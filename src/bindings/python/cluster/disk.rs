@@ -109,7 +109,9 @@ impl Disk {
         self.breaks(py, breakage, files, times)
     }
 
-    /// Let the disk be full from now on: operations that need space fail, and operations that free space succeed.
+    /// Let the disk be full from now on: the broker refuses records, and keeps its reserve for everything else.
+    ///
+    /// With `files` or `times`, those writes find no space, whatever they are for.
     ///
     /// Parameters
     /// ----------
@@ -122,7 +124,8 @@ impl Disk {
     ///     If `times` is given and the broker does not run.
     #[pyo3(signature = (files=None, times=None))]
     fn fill(&self, py: Python<'_>, files: Option<String>, times: Option<u64>) -> PyResult<()> {
-        self.breaks(py, Breakage::Full, files, times)
+        let breakage = if files.is_none() && times.is_none() { Breakage::Filled } else { Breakage::Full };
+        self.breaks(py, breakage, files, times)
     }
 
     /// End all faults of this disk. Use `cluster.brokers[1].start()` to restart a broker that died of them.

@@ -6,6 +6,7 @@
 //!   fenced     until it has applied the metadata up to its registration, and no longer asks to be fenced
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
+//!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
 
 use strandline_metadata::Image;
 use strandline_metadata::plan::{self, Heartbeat, LogEnd};
@@ -56,6 +57,7 @@ pub(super) async fn handle(
             if !standing.is_fenced {
                 let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
                 active_controller.recover_partitions((id, beat.epoch), ends).await;
+                active_controller.note_room(id, request.is_full).await;
             }
             respond(standing)
         }

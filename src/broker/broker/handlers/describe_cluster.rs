@@ -8,7 +8,10 @@
 //!   leader. Brokers are listed with the address of their listener of the same name, and left out if they lack it. A
 //!   request for the other type gets MISMATCHED_ENDPOINT_TYPE, and for an unknown type UNSUPPORTED_ENDPOINT_TYPE
 //!   fenced brokers are listed on request, and if all brokers are fenced, stopping or unreachable
+//!   the health of this node is added on request, which only Strandline's clients make. That needs Describe on the cluster
 //!   permission: none on a client listener, Alter on the cluster on a controller's
+
+use std::sync::Arc;
 
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::describe_cluster::{
@@ -17,9 +20,9 @@ use strandline_protocol::messages::describe_cluster::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{Context, Outcome};
-use crate::Listener;
 use crate::access::authorizer::Resource;
 use crate::partitions::Partitions;
+use crate::{Broker, Listener};
 
 /// The endpoint types.
 const BROKERS: i8 = 1;
@@ -69,7 +72,9 @@ pub(super) async fn handle(
         });
         (brokers.collect(), partitions.controller_for_clients(image))
     });
+    let has_health = request.include_health && context.may(Operation::Describe, Resource::CLUSTER);
     Outcome::Reply(DescribeClusterResponse {
+        health: has_health.then(|| context.part::<Arc<Broker>>().health()).into_iter().collect(),
         cluster_id: node.cluster_id.clone(),
         controller_id,
         brokers,

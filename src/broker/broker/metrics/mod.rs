@@ -10,7 +10,8 @@
 //! | [`process`] | the CPU time and memory of the process |
 //!
 //! Each value is reported by one broker, so that sums over all brokers are right: that of a partition by its leader,
-//! that of a group by its coordinator, and that of the cluster by the active controller.
+//! that of a group by its coordinator, and that of the cluster by the active controller. A node whose metadata is outdated
+//! leaves out what it would say about leaders and in-sync replicas.
 
 mod cluster;
 mod groups;
@@ -65,7 +66,7 @@ impl Broker {
             *known = lags.clone();
             let (partitions, telemetry, tables) =
                 (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
-            let shares = self.shares.clone();
+            let (shares, health) = (self.shares.clone(), self.health());
             let reading = self.node.shutdown.blocking(move || {
                 let mut samples = Samples::default();
                 let node = &partitions.node;
@@ -73,7 +74,8 @@ impl Broker {
                     add_requests(counters, node.socket_clock.monotonic(), &mut samples);
                     add_counters(counters, &mut samples);
                 }
-                partitions.add_metrics(&mut samples);
+                partitions.add_metrics(health.is_current, &mut samples);
+                crate::health::add_metrics(&health, &mut samples);
                 partitions.add_log_dir(&mut samples);
                 tiered::add(&partitions, &mut samples);
                 partitions.metadata.add_metrics(&mut samples);

@@ -62,7 +62,7 @@ struct Counts {
 }
 
 impl Partitions {
-    pub(super) fn add_metrics(&self, samples: &mut Samples) {
+    pub(super) fn add_metrics(&self, is_current: bool, samples: &mut Samples) {
         let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
         let is_controller = self.metadata.is_active_controller();
         let mut topics: Vec<Topic> = self
@@ -78,6 +78,9 @@ impl Partitions {
                 counts.imbalanced += usize::from(state.leader != state.preferred_leader);
                 if state.is_here {
                     self.add_log(&id, samples);
+                }
+                if !is_current {
+                    continue;
                 }
                 if state.leader == node {
                     let needed = topic.min_isr.min(state.replicas);
@@ -101,6 +104,9 @@ impl Partitions {
             }
         }
         samples.add(Metric::Partitions, &[], counts.here);
+        if !is_current {
+            return;
+        }
         samples.add(Metric::Leaders, &[], counts.led);
         samples.add(Metric::UnderReplicated, &[], counts.under_replicated);
         samples.add(Metric::UnderMinIsr, &[], counts.under_min_isr);

@@ -84,6 +84,13 @@ impl Partitions {
         self.replicas.enforce_retention(self.node.clock.now());
     }
 
+    /// Frees the space of all records that are deleted or due for retention, at once.
+    pub(crate) fn free_space(&self) {
+        let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
+        self.replicas.open_stored(spec);
+        self.replicas.free_space(self.node.clock.now());
+    }
+
     /// Unlinks the removed files whose delay is over, and saves log start offsets and the numbers in the object store.
     fn tidy(&self) {
         self.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());

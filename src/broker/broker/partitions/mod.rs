@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_config::{broker as broker_key, topic as topic_key};
+use strandline_log::room::Room;
 use strandline_log::{LogConfig, LogStart};
 use strandline_metadata::image::BrokerImage;
 use strandline_metadata::{Image, plan};
@@ -28,6 +29,8 @@ pub struct Partitions {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
+    /// The free space of the log dir.
+    pub(super) room: Arc<Room>,
     /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
     /// What this broker has seen in the object store, if there is one (`object.store.url`).
@@ -196,10 +199,12 @@ impl Partitions {
         Some((i64::try_from(volume.total).ok()?, i64::try_from(volume.usable).ok()?))
     }
 
-    /// Moves folders aside that are not partitions of this cluster. Call it only when the image is complete.
+    /// Removes the folders of deleted topics, and moves others aside that are not partitions of this cluster. Call it only
+    /// when the image is complete.
     pub(super) async fn set_strays_aside(&self) {
         let (replicas, metadata) = (self.replicas.clone(), self.metadata.clone());
         let looking = self.node.shutdown.blocking(move || {
+            replicas.remove_deleted(|topic_id| metadata.controller.has_deleted(topic_id))?;
             replicas.set_strays_aside(|id, topic_id| {
                 metadata
                     .read(|image| image.topic(&id.topic).is_some_and(|topic| topic_id.is_none_or(|id| id == topic.id)))

@@ -12,7 +12,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_common::quota::Windows;
 use strandline_config::broker as key;
-use strandline_metadata::Image;
+use strandline_metadata::{Image, plan};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData,
@@ -59,7 +59,9 @@ pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToControll
             skips_copied: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),
     });
-    let metadata = metadata.clone();
+    let (metadata, known) = (metadata.clone(), metadata.clone());
+    let shortage = move |id: &TopicPartition| known.read(|image| plan::shortage(image, &id.topic, id.partition));
+    replicas.heed_disks(partitions.room.clone(), Box::new(shortage));
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
     if let Some(requests) = replicas.isr_requests() {
         let changes = IsrChanges { replicas: replicas.clone(), to_controller: to_controller.clone() };

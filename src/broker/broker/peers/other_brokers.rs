@@ -1,7 +1,8 @@
 //! Sends requests from this broker to other brokers.
 //!
-//! There is one connection for each broker and API, opened on first use and reopened after it was closed. Responses
-//! arrive in the order of the requests, so a slow API would delay the others on the same connection.
+//! There is one connection for each broker and API, opened on first use, and replaced if it is closed or owes a response for
+//! `request.timeout.ms`. Responses arrive in the order of the requests, so a slow API would delay the others on the same
+//! connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -86,9 +87,9 @@ impl OtherBrokers {
         let (host, port) = self.address_of(id).ok_or(NoAnswer::NoAddress(id))?;
         let address: Arc<str> = format!("{host}:{port}").into();
         // A restarted broker may have another address.
-        if let Some(connection) =
-            known.as_ref().filter(|connection| !connection.is_closed() && *connection.address() == address)
-        {
+        if let Some(connection) = known.as_ref().filter(|connection| {
+            connection.is_responsive(self.node.request_timeout()) && *connection.address() == address
+        }) {
             return Ok(connection.clone());
         }
         *known = None;

@@ -5,6 +5,9 @@
 //! the current leader, and again to the next one, until an active controller answers or the timeout has passed. If a
 //! controller fails while a request is in flight, it may already have carried it out. Requests that are sent this way
 //! may therefore arrive twice.
+//!
+//! A connection that owes a response for [`PATIENCE`] gets no further requests, and the broker's own requests are repeated on
+//! a new one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,6 +27,8 @@ use crate::{Reply, ReplyFuture};
 
 /// How long connecting to a controller may take.
 const CONNECT: Duration = Duration::from_secs(1);
+/// How long a controller may owe a response before it gets a new connection.
+const PATIENCE: Duration = Duration::from_secs(2);
 /// How long to wait before the next try if there is no leader or it cannot be reached.
 const REST: Duration = Duration::from_millis(20);
 
@@ -72,7 +77,7 @@ impl ControllerConnection {
         let known = || {
             let known = self.connection.lock().clone();
             known
-                .filter(|(id, connection)| *id == leader.id && !connection.is_closed())
+                .filter(|(id, connection)| *id == leader.id && connection.is_responsive(PATIENCE))
                 .map(|(_, connection)| connection)
         };
         if let Some(connection) = known() {
@@ -158,8 +163,17 @@ impl ToController {
     ) -> Result<R::Response, ErrorCode> {
         let within = self.node.request_timeout();
         let asking = async {
+            let mut patience = PATIENCE;
             loop {
-                match self.try_once(request, within).await {
+                let answer = tokio::select! {
+                    answer = self.try_once(request, within) => answer,
+                    () = async { self.node.socket_clock.sleep(patience).await }, if !self.metadata.is_active_controller() => {
+                        // A controller that is only slow gets more time.
+                        patience *= 2;
+                        continue;
+                    }
+                };
+                match answer {
                     Ok(response) if !is_refused(&response) => return response,
                     Ok(_) => {}
                     Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not answer"),
@@ -195,7 +209,7 @@ impl ToController {
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
             connect_timeout: CONNECT,
-            request_timeout: self.node.request_timeout(),
+            request_timeout: self.node.request_timeout().min(2 * PATIENCE),
             max_idle: None,
         };
         self.connection.connection_to(leader, options).await

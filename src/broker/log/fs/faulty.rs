@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use strandline_common::os;
 
 use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
+use crate::room::is_bulk;
 
 /// How a disk is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +40,8 @@ pub enum Breakage {
     All,
     /// The disk is full: operations that need space fail.
     Full,
+    /// The disk is full except for a broker's reserve: it reports no free space, and takes no records of users.
+    Filled,
 }
 
 impl Breakage {
@@ -47,7 +50,8 @@ impl Breakage {
             Breakage::Writes => act != Act::Reads,
             Breakage::Reads => act == Act::Reads,
             Breakage::All => true,
-            Breakage::Full => act == Act::Grows,
+            Breakage::Full => matches!(act, Act::Grows | Act::Appends),
+            Breakage::Filled => act == Act::Appends,
         }
     }
 }
@@ -74,7 +78,7 @@ impl DiskFault {
 
     fn error(&self) -> io::Error {
         match self.breakage {
-            Breakage::Full => io::Error::from_raw_os_error(os::DISK_FULL),
+            Breakage::Full | Breakage::Filled => io::Error::from_raw_os_error(os::DISK_FULL),
             Breakage::Writes | Breakage::Reads | Breakage::All => io::Error::from_raw_os_error(os::DISK_FAILED[0]),
         }
     }
@@ -117,6 +121,8 @@ struct FaultState {
 enum Act {
     /// It needs space.
     Grows,
+    /// It needs space for records of users.
+    Appends,
     /// It changes something, but needs no space.
     Keeps,
     /// It changes nothing.
@@ -182,7 +188,7 @@ impl FileSystem for FaultyFs {
             OpenMode::Create | OpenMode::Fresh => self.faults.check(path, Act::Grows)?,
         }
         let under = self.under.open(path, mode)?;
-        Ok(Arc::new(FaultyFile { under, path: path.into(), faults: self.faults.clone() }))
+        Ok(Arc::new(FaultyFile { under, path: path.into(), faults: self.faults.clone(), is_bulk: is_bulk(path) }))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<std::path::PathBuf>> {
@@ -249,7 +255,8 @@ impl FileSystem for FaultyFs {
     }
 
     fn volume(&self, dir: &Path) -> io::Result<Volume> {
-        self.under.volume(dir)
+        let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == Breakage::Filled);
+        self.under.volume(dir).map(|volume| Volume { usable: if is_filled { 0 } else { volume.usable }, ..volume })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -267,6 +274,7 @@ struct FaultyFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
     faults: Faults,
+    is_bulk: bool,
 }
 
 impl FaultyFile {
@@ -286,7 +294,8 @@ impl FaultyFile {
 
 impl File for FaultyFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        if let Err(error) = self.faults.check(&self.path, Act::Grows) {
+        let act = if self.is_bulk { Act::Appends } else { Act::Grows };
+        if let Err(error) = self.faults.check(&self.path, act) {
             self.tear(position, parts);
             return Err(error);
         }

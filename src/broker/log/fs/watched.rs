@@ -3,6 +3,8 @@
 //! The caller of a write handles the error for its own file. But a broken disk concerns the whole broker, wherever the
 //! error occurs: in a partition's log, the metadata log or a checkpoint. So this module detects it in one place. Errors
 //! that do not point to a broken disk are not reported, such as a missing file or too many open files.
+//!
+//! With a [`Room`], a lack of space is no failure, except in a sync: the room is told, and decides who may use its reserve.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -13,6 +15,7 @@ use bytes::Bytes;
 use strandline_common::os;
 
 use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
+use crate::room::{Room, is_bulk, is_out_of_space};
 
 /// The callback for failures.
 type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;
@@ -21,12 +24,27 @@ type OnFailure = dyn Fn(&Path, &io::Error) + Send + Sync;
 pub struct WatchedFs {
     under: SharedFs,
     on_failure: Arc<OnFailure>,
+    room: Option<Arc<Room>>,
 }
 
 impl WatchedFs {
     /// Calls `on_failure` for each failed read and write of `under`.
     pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure) })
+        Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure), room: None })
+    }
+
+    /// As [`WatchedFs::of`], and keeps the reserve of `room`.
+    pub fn with_room(
+        under: SharedFs,
+        room: Arc<Room>,
+        on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
+    ) -> SharedFs {
+        Arc::new(WatchedFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
+    }
+
+    /// Runs an operation that may need space for a name.
+    fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        grow(self.room.as_deref(), true, (&*self.on_failure, path), work)
     }
 
     fn watch<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
@@ -53,10 +71,26 @@ fn report(on_failure: &OnFailure, path: &Path, error: &io::Error) {
     }
 }
 
+/// Runs an operation that needs space, and reports its failure.
+fn grow<T>(
+    room: Option<&Room>,
+    may_use_reserve: bool,
+    (on_failure, path): (&OnFailure, &Path),
+    mut work: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let Some(room) = room else { return work().inspect_err(|error| report(on_failure, path, error)) };
+    room.provide(may_use_reserve, work).inspect_err(|error| {
+        if !is_out_of_space(error) {
+            report(on_failure, path, error);
+        }
+    })
+}
+
 impl FileSystem for WatchedFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let under = self.watch(path, self.under.open(path, mode))?;
-        Ok(Arc::new(WatchedFile { under, path: path.into(), on_failure: self.on_failure.clone() }))
+        let under = self.grow(path, || self.under.open(path, mode))?;
+        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
+        Ok(Arc::new(WatchedFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
@@ -68,19 +102,19 @@ impl FileSystem for WatchedFs {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.watch(dir, self.under.create_dir_all(dir))
+        self.grow(dir, || self.under.create_dir_all(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.watch(from, self.under.rename(from, to))
+        self.grow(from, || self.under.rename(from, to))
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.watch(name, self.under.reflink(file, name))
+        self.grow(name, || self.under.reflink(file, name))
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.watch(name, self.under.link(file, name))
+        self.grow(name, || self.under.link(file, name))
     }
 
     fn reserve(&self, path: &Path, len: u64) {
@@ -112,8 +146,9 @@ impl FileSystem for WatchedFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let under = self.watch(path, self.under.lock(path))?;
-        Ok(Box::new(WatchedLock { under, path: path.into(), on_failure: self.on_failure.clone() }))
+        let under = self.grow(path, || self.under.lock(path))?;
+        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
+        Ok(Box::new(WatchedLock { under, path: path.into(), on_failure, room }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -125,6 +160,8 @@ struct WatchedFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
     on_failure: Arc<OnFailure>,
+    room: Option<Arc<Room>>,
+    is_bulk: bool,
 }
 
 impl WatchedFile {
@@ -142,7 +179,13 @@ impl fmt::Debug for WatchedFile {
 
 impl File for WatchedFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        self.watch(self.under.write_at(position, parts))
+        let (room, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
+        if !self.is_bulk {
+            // A write changes the list of its parts, and this one may be repeated.
+            return grow(room, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
+        }
+        room.map_or(Ok(()), |room| room.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
+        grow(room, false, watcher, || self.under.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -154,7 +197,7 @@ impl File for WatchedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.watch(self.under.set_len(len))
+        grow(self.room.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -197,6 +240,7 @@ struct WatchedLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
     on_failure: Arc<OnFailure>,
+    room: Option<Arc<Room>>,
 }
 
 impl fmt::Debug for WatchedLock {
@@ -207,7 +251,10 @@ impl fmt::Debug for WatchedLock {
 
 impl FileLock for WatchedLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        self.under.set_holder(text)
+        match &self.room {
+            Some(room) => room.provide(true, || self.under.set_holder(text)),
+            None => self.under.set_holder(text),
+        }
     }
 
     fn sync_volume(&self) -> io::Result<()> {

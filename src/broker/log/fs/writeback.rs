@@ -3,6 +3,7 @@
 //! Linux begins by itself when a tenth of the memory waits to be written, and then writes all of it at once. Meanwhile
 //! appends wait: at 150 MB/s for up to 1.3 s, with small steps for 0.04 s. No cost in throughput was measured.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,8 @@ const STEP: u64 = 4 << 20;
 const PAGE: u64 = 4096;
 /// How many steps may wait for the disk. Later ones are left to the system.
 const MAX_WAITING: usize = 128;
+/// After how many further ranges a range is dropped again. On overlayfs only the first attempt makes the system write it.
+const DROPPED_AGAIN: [usize; 2] = [2, 16];
 
 static STEPS_TAKEN: AtomicU64 = AtomicU64::new(0);
 
@@ -73,13 +76,20 @@ fn queue() -> Option<&'static SyncSender<Step>> {
     let start = || {
         let (sender, steps) = sync_channel::<Step>(MAX_WAITING);
         let run = move || {
+            // The latest ranges that were dropped, the newest first.
+            let mut dropped = VecDeque::new();
             for step in steps {
                 match step {
                     Step::Write(file, bytes) => {
                         start_to_write(&file, &bytes);
                         STEPS_TAKEN.fetch_add(1, Ordering::Relaxed);
                     }
-                    Step::Drop(path, bytes) => forget(&path, &bytes),
+                    Step::Drop(path, bytes) => {
+                        dropped.truncate(DROPPED_AGAIN[1]);
+                        dropped.push_front((path, bytes));
+                        let due = [0].iter().chain(&DROPPED_AGAIN).filter_map(|age| dropped.get(*age));
+                        due.for_each(|(path, bytes)| forget(path, bytes));
+                    }
                 }
             }
         };

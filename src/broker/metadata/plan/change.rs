@@ -42,7 +42,7 @@ pub(super) fn keeps_eligible(image: &Image) -> bool {
 
 /// Returns a topic's `min.insync.replicas` from the cluster's configs. With eligible replicas, the cluster has one
 /// default for all topics.
-fn min_in_sync(image: &Image, topic: &str) -> usize {
+pub(super) fn min_in_sync(image: &Image, topic: &str) -> usize {
     let value = |kind, name| image.configs(kind, name).and_then(|configs| configs.get(MIN_IN_SYNC)?.parse().ok());
     value(ResourceType::Topic, topic).or_else(|| value(ResourceType::Broker, "")).unwrap_or(1)
 }

@@ -194,7 +194,7 @@ pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, e
     let record = match how {
         Election::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
-                let sentence = format!("{name}: the preferred leader {preferred} is fenced or not in sync");
+                let sentence = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
                 Refusal::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, sentence)
             })?;
             PartitionChangeRecord { leader, ..change_of(topic, index) }
@@ -219,9 +219,9 @@ pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, e
     Ok(vec![MetadataRecord::PartitionChange(record)])
 }
 
-/// Returns the first of `replicas` that is also in `among` and can be the leader.
+/// Returns the first of `replicas` that is also in `among`, can be the leader, and has room for records.
 pub(super) fn first_ready(image: &Image, replicas: &[NodeId], among: &[NodeId]) -> Option<NodeId> {
-    let ready = |node: &NodeId| image.broker(*node).is_some_and(BrokerImage::is_active);
+    let ready = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active() && !broker.is_full);
     replicas.iter().copied().find(|node| among.contains(node) && ready(node))
 }
 

@@ -11,6 +11,7 @@ mod configs;
 mod delegation_tokens;
 mod failover;
 mod features;
+mod full_disks;
 mod heartbeat;
 mod placement;
 mod reassign;
@@ -36,6 +37,7 @@ pub use features::{
     FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
     supported_by_all, supported_features, update_features,
 };
+pub use full_disks::{Shortage, report_room, shortage};
 pub use heartbeat::{Heartbeat, Standing, heartbeat};
 pub use reassign::{Reassign, reassign};
 pub use recovery::{Leaderless, LogEnd, LogEnds, elect_last_leader, leaderless};

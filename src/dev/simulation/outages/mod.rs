@@ -6,6 +6,7 @@
 //!
 //! | check | |
 //! |---|---|
+//! | current metadata | within 5 s after an outage each broker has all metadata that was committed by its end, and knows that |
 //! | it heals | within a minute after an outage each ISR is full, without any new traffic. Then each partition takes a write |
 //! | no older state | no response shows an older end offset than the one before it on its connection ([`clients`]) |
 //!
@@ -35,6 +36,8 @@ const PARTITIONS: i32 = 6;
 const OUTAGES: [usize; 6] = [1_000, 12_000, 33_000, 50_000, 50_000, 80_000];
 /// How long a cluster may take to heal, in seconds.
 const HEALING: usize = 60;
+/// How long a broker may take to get the current metadata, in milliseconds.
+const CATCHING_UP: usize = 5_000;
 /// How long a leader may take to repeat an ISR request that failed, in milliseconds.
 const NEXT_CHECK: usize = 16_000;
 
@@ -86,6 +89,17 @@ impl Cluster {
         panic!("it does not heal after {after}: the leaders and ISRs are {isrs:?}");
     }
 
+    /// Checks that each broker soon has the metadata that any has now.
+    async fn check_catches_up(&self, after: &str) {
+        let applied = |running: &RunningBroker| running.broker().controller().last_applied();
+        let newest = self.brokers.iter().map(applied).max().unwrap();
+        pass(CATCHING_UP).await;
+        for running in &self.brokers {
+            let health = running.broker().health();
+            assert!(applied(running) >= newest && health.metadata_age_ms < 1_000, "outdated after {after}: {health:?}");
+        }
+    }
+
     /// Writes a record to each partition, and checks that it is acknowledged.
     async fn write(&self, leaders: &[NodeId], acks: i16) {
         for (partition, leader) in (0..).zip(leaders) {
@@ -132,6 +146,7 @@ async fn run(seed: u64) -> usize {
         cluster.write(&leaders, 1).await;
         pass(length).await;
         cluster.wires.cut(BTreeSet::new());
+        cluster.check_catches_up(&outage).await;
         // An ISR request from the time of the outage may still succeed.
         pass(NEXT_CHECK).await;
         leaders = cluster.until_healed(&outage).await;

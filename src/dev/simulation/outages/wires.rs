@@ -1,7 +1,7 @@
 //! A network in memory that behaves like TCP: a cut link holds the bytes of its connections, and delivers them late.
 //!
-//! After an outage, each direction of each connection resumes at a time of its own, as its retransmissions would. So the
-//! answers that waited arrive in any order.
+//! A lost packet is sent again after a pause that doubles each time. So each direction of each connection resumes at a time
+//! of its own, up to as long after an outage as that has lasted, and the answers that waited arrive in any order.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -14,10 +14,15 @@ use strandline_common::ids::NodeId;
 use strandline_common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
 use strandline_log::fs::memory::choices;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// How many bytes a connection buffers in each direction.
 const BUFFER: usize = 1 << 16;
+/// Linux's pauses before a packet is sent again, in milliseconds: the first one for data, the first one for a new
+/// connection, and the longest one.
+const RETRANSMIT: usize = 200;
+const RECONNECT: usize = 1_000;
+const LONGEST_PAUSE: usize = 120_000;
 
 /// The sender and the receiver of a link.
 pub(super) type Link = (NodeId, NodeId);
@@ -40,14 +45,14 @@ pub(super) async fn pass(millis: usize) {
 /// All links.
 pub(super) struct Wires {
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<BoxStream>>>,
-    cut: watch::Sender<BTreeSet<Link>>,
+    cut: Mutex<BTreeSet<Link>>,
     choose: Mutex<Box<dyn FnMut(usize) -> usize + Send>>,
 }
 
 impl Wires {
     pub(super) fn new(seed: u64) -> Arc<Wires> {
         let choose = Mutex::new(Box::new(choices(seed)) as Box<_>);
-        Arc::new(Wires { listeners: Mutex::default(), cut: watch::Sender::default(), choose })
+        Arc::new(Wires { listeners: Mutex::default(), cut: Mutex::default(), choose })
     }
 
     /// Returns a random number below `count`.
@@ -57,7 +62,7 @@ impl Wires {
 
     /// Cuts these links, and repairs all others.
     pub(super) fn cut(&self, links: BTreeSet<Link>) {
-        self.cut.send_replace(links);
+        *self.cut.lock().unwrap() = links;
     }
 
     /// Returns the transport of a node.
@@ -65,12 +70,12 @@ impl Wires {
         Arc::new(Interface { wires: self.clone(), node })
     }
 
-    /// Waits until a packet has passed a link.
-    async fn cross(&self, link: Link) {
+    /// Waits until a packet has passed a link. `pause` is the time until it is sent again for the first time.
+    async fn cross(&self, link: Link, mut pause: usize) {
         pass(self.one_of(4)).await;
-        if self.cut.borrow().contains(&link) {
-            self.cut.subscribe().wait_for(|cut| !cut.contains(&link)).await.map(drop).unwrap();
-            pass(self.one_of(3_000)).await;
+        while self.cut.lock().unwrap().contains(&link) {
+            pass(pause).await;
+            pause = LONGEST_PAUSE.min(2 * pause);
         }
     }
 
@@ -79,7 +84,7 @@ impl Wires {
         let mut buffer = vec![0; BUFFER];
         loop {
             let count = from.read(&mut buffer).await.unwrap_or(0);
-            self.cross(link).await;
+            self.cross(link, RETRANSMIT + self.one_of(20)).await;
             if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
                 let _ = to.shutdown().await;
                 return;
@@ -110,8 +115,8 @@ impl Transport for Interface {
     fn connect<'a>(&'a self, _: &'a str, port: u16) -> Pending<'a, BoxStream> {
         Box::pin(async move {
             let (wires, other) = (&self.wires, NodeId::from(port % 100));
-            wires.cross((self.node, other)).await;
-            wires.cross((other, self.node)).await;
+            wires.cross((self.node, other), RECONNECT).await;
+            wires.cross((other, self.node), RECONNECT).await;
             let ((ours, near), (theirs, far)) = (tokio::io::duplex(BUFFER), tokio::io::duplex(BUFFER));
             let listener = wires.listeners.lock().unwrap().get(&port).cloned();
             listener.and_then(|it| it.send(Box::new(theirs)).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;

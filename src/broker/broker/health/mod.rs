@@ -1,0 +1,217 @@
+//! The health of this node: one set of facts, and the problems that follow from them ([`problems`]).
+//!
+//! `/readyz`, the metrics and the log use them directly. `strandline cluster status`, the console and the doctor get them from
+//! each node in its response to DescribeCluster.
+//!
+//! The ages of the quorum's facts are computed when they are read. The facts about files are collected once a second, so that
+//! no reader waits for a disk. While the disk hangs, its free space is reported as unknown.
+
+mod problems;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_config::listener::{self, Role};
+use strandline_config::{Values, broker as key};
+use strandline_metadata::image::BrokerImage;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
+use strandline_protocol::Str;
+use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
+use strandline_security::listener::{ListenerSecurity, Presented};
+use strandline_security::nodes;
+
+use crate::Broker;
+use crate::partitions::Partitions;
+use problems::{Cause, Circumstances, Standing};
+
+/// The pause between two looks at the files.
+const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+/// Every how many looks the log dir is listed: if it has no stray folder, and if it has one that an operator may remove.
+const LOOKS_PER_LISTING: (u32, u32) = (60, 3);
+/// The least age at which facts are outdated. It leaves time for an election.
+const LEAST_MAX_AGE: Duration = Duration::from_secs(3);
+
+/// Returns the age at which facts about the quorum are outdated: half of a session, so that a node says so before the others
+/// fence it.
+pub(crate) fn max_age(values: &Values) -> Duration {
+    let session = Duration::from_millis(u64::try_from(values.get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0));
+    LEAST_MAX_AGE.max(session / 2)
+}
+
+/// Collects the facts of this node.
+#[derive(Debug)]
+pub(crate) struct Health {
+    partitions: Arc<Partitions>,
+    /// The listeners with TLS, by name.
+    listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
+    certificates: Mutex<Certificates>,
+    strays: AtomicUsize,
+}
+
+/// The certificates at the last look.
+#[derive(Debug, Clone, Default)]
+struct Certificates {
+    presented: Vec<(Str, Presented)>,
+    /// Why other nodes may refuse them.
+    refusals: Vec<String>,
+}
+
+impl Broker {
+    /// Returns what this node can do now. It does not wait for a disk or for another node.
+    pub fn health(&self) -> NodeHealth {
+        self.health.current()
+    }
+
+    /// Adds the certificates of a listener to the facts.
+    pub fn watch_certificates(&self, listener: &str, security: &Arc<ListenerSecurity>) {
+        if security.tls.is_some() {
+            self.health.listeners.lock().push((Str::from(listener), security.clone()));
+            self.health.look_at_certificates();
+        }
+    }
+}
+
+impl Health {
+    pub(crate) fn new(partitions: Arc<Partitions>) -> Health {
+        let (listeners, certificates, strays) = Default::default();
+        Health { partitions, listeners, certificates, strays }
+    }
+
+    /// Returns the facts and the problems.
+    pub(crate) fn current(&self) -> NodeHealth {
+        let Partitions { node, metadata, room, .. } = &*self.partitions;
+        let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
+        let leadership = metadata.controller.leader().borrow().clone();
+        let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
+        let disk_hangs = node.disk_hangs.load(Ordering::Relaxed);
+        let space = room.last_measured().filter(|_| !disk_hangs);
+        let Certificates { presented, refusals } = self.certificates.lock().clone();
+        let expiries = presented.iter().filter_map(|(listener, presented)| {
+            let first = presented.first_to_expire.as_ref()?;
+            let (subject, left_ms) = (Str::from(&first.subject), first.until.saturating_sub(node.socket_clock.now()));
+            Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
+        });
+        let voter =
+            |(id, silence): &(_, Option<Duration>)| VoterHealth { id: *id, silence_ms: silence.map_or(-1, millis) };
+        let facts = NodeHealth {
+            node_id: node.id,
+            controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
+            contact_age_ms: millis(contact.age),
+            metadata_age_ms: millis(contact.metadata_age),
+            metadata_lag: signed(contact.lag),
+            is_current: contact.metadata_age <= max_age,
+            voters: contact.voters.iter().map(voter).collect(),
+            log_dir: Str::from(self.partitions.absolute_log_dir().display().to_string()),
+            usable_bytes: space.map_or(-1, |space| signed(space.free)),
+            reserve_bytes: space.map_or(0, |space| signed(space.reserve)),
+            stray_folders: i32::try_from(self.strays.load(Ordering::Relaxed)).unwrap_or(i32::MAX),
+            certificates: expiries.collect(),
+            problems: Vec::new(),
+        };
+        let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
+        let circumstances = Circumstances {
+            standing: self.standing(controller.is_some()),
+            max_age_ms: millis(max_age),
+            is_full: room.was_full(),
+            disk_hangs,
+            unreadable_certificate: unreadable.map(ToString::to_string).next(),
+            refused_certificate: refusals.into_iter().next(),
+        };
+        NodeHealth { problems: problems::of(&facts, &circumstances), ..facts }
+    }
+
+    fn standing(&self, knows_leader: bool) -> Standing {
+        let Partitions { node, metadata, .. } = &*self.partitions;
+        if node.shutdown.has_begun() {
+            Standing::Stopping
+        } else if listener::bound(&node.properties, Role::Client).is_ok_and(|listeners| listeners.is_empty()) {
+            if knows_leader { Standing::Active } else { Standing::WithoutLeader }
+        } else if !metadata.has_joined() {
+            Standing::Joining
+        } else if metadata.read(|image| image.broker(node.id).is_some_and(BrokerImage::is_active)) {
+            Standing::Active
+        } else {
+            Standing::Fenced
+        }
+    }
+
+    /// Looks at the files until the broker stops, and logs each problem when it begins and when it ends.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        let node = &self.partitions.node;
+        let (mut logged, mut unlisted) = (BTreeSet::new(), 0);
+        while node.shutdown.unless_begun(node.socket_clock.sleep(BETWEEN_LOOKS)).await.is_some() {
+            let has_strays = self.strays.load(Ordering::Relaxed) > 0;
+            unlisted = (unlisted + 1) % if has_strays { LOOKS_PER_LISTING.1 } else { LOOKS_PER_LISTING.0 };
+            if unlisted == 0 {
+                self.count_strays().await;
+            }
+            if !self.listeners.lock().is_empty() {
+                let health = self.clone();
+                node.shutdown.blocking(move || health.look_at_certificates()).await;
+            }
+            let mut problems = self.current().problems;
+            // The broker's joining, fencing and stopping have lines of their own.
+            problems.retain(|problem| *problem.cause != *Cause::NotServing.name());
+            for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
+                tracing::warn!(cause = &*problem.cause, "{}", problem.text);
+            }
+            let causes: BTreeSet<Str> = problems.into_iter().map(|problem| problem.cause).collect();
+            logged.difference(&causes).for_each(|cause| tracing::info!(cause = &**cause, "a problem has ended"));
+            logged = causes;
+        }
+    }
+
+    /// Counts the folders that were set aside.
+    pub(crate) async fn count_strays(&self) {
+        let replicas = self.partitions.replicas.clone();
+        // A log dir that cannot be listed is a failure of the disk, which is reported as such.
+        if let Some(Ok(strays)) = self.partitions.node.shutdown.blocking(move || replicas.dir().strays()).await {
+            self.strays.store(strays.len(), Ordering::Relaxed);
+        }
+    }
+
+    /// Reads changed certificates, and checks them as a start does.
+    fn look_at_certificates(&self) {
+        let (node, listeners) = (&self.partitions.node, self.listeners.lock().clone());
+        let presented = listeners.into_iter().filter_map(|(name, it)| Some((name, it.tls.as_ref()?.presented()?)));
+        let presented: Vec<(Str, Presented)> = presented.collect();
+        if presented != self.certificates.lock().presented {
+            let refusals = nodes::review_certificates(&node.values(), node.socket_clock.now());
+            let refusals = refusals.unwrap_or_else(|error| vec![error.0]);
+            *self.certificates.lock() = Certificates { presented, refusals };
+        }
+    }
+}
+
+/// Adds the facts and the problems of a node to its metrics.
+pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut Samples) {
+    let seconds = |millis: i64| millis as f64 / 1e3;
+    samples.add(Metric::Ready, &[], !health.problems.iter().any(|problem| problem.is_severe));
+    for cause in Cause::ALL.map(Cause::name) {
+        samples.add(Metric::Problem, &[cause], health.problems.iter().any(|problem| *problem.cause == *cause));
+    }
+    samples.add(Metric::QuorumContactAge, &[], seconds(health.contact_age_ms));
+    samples.add(Metric::MetadataAge, &[], seconds(health.metadata_age_ms));
+    samples.add(Metric::MetadataLag, &[], health.metadata_lag);
+    samples.add(Metric::Voters, &[], health.voters.len());
+    for voter in health.voters.iter().filter(|voter| voter.silence_ms >= 0) {
+        samples.add(Metric::VoterSilence, &[&voter.id.to_string()], seconds(voter.silence_ms));
+    }
+    samples.add(Metric::VolumeReserve, &[&health.log_dir], health.reserve_bytes);
+    samples.add(Metric::StrayFolders, &[&health.log_dir], health.stray_folders);
+    for CertificateHealth { listener, subject, left_ms } in &health.certificates {
+        samples.add(Metric::CertificateExpiry, &[listener, subject], *left_ms as f64 / problems::DAY as f64);
+    }
+}
+
+fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,192 @@
+//! The problems that follow from the facts of a node: a function without I/O.
+//!
+//! A severe problem makes the node not ready. The others are warnings: the node works, and an operator should act.
+
+use strandline_common::ids::NodeId;
+use strandline_protocol::Str;
+use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth};
+
+/// A day, in milliseconds.
+pub(super) const DAY: i64 = 86_400_000;
+/// How long before its end a certificate is reported.
+const SOON: i64 = 30 * DAY;
+
+/// The cause of a problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    NoQuorum,
+    MetadataBehind,
+    DiskFull,
+    DiskHangs,
+    CertificateExpired,
+    NotServing,
+    VoterSilent,
+    TwoVoters,
+    StrayFolders,
+    CertificateExpires,
+    CertificateUnusable,
+}
+
+impl Cause {
+    pub(super) const ALL: [Cause; 11] = [
+        Cause::NoQuorum,
+        Cause::MetadataBehind,
+        Cause::DiskFull,
+        Cause::DiskHangs,
+        Cause::CertificateExpired,
+        Cause::NotServing,
+        Cause::VoterSilent,
+        Cause::TwoVoters,
+        Cause::StrayFolders,
+        Cause::CertificateExpires,
+        Cause::CertificateUnusable,
+    ];
+
+    /// Returns its name, which does not change between releases.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Cause::NoQuorum => "no-quorum",
+            Cause::MetadataBehind => "metadata-behind",
+            Cause::DiskFull => "disk-full",
+            Cause::DiskHangs => "disk-hangs",
+            Cause::CertificateExpired => "certificate-expired",
+            Cause::NotServing => "not-serving",
+            Cause::VoterSilent => "voter-silent",
+            Cause::TwoVoters => "two-voters",
+            Cause::StrayFolders => "stray-folders",
+            Cause::CertificateExpires => "certificate-expires",
+            Cause::CertificateUnusable => "certificate-unusable",
+        }
+    }
+
+    fn is_severe(self) -> bool {
+        use Cause::{CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing};
+        matches!(self, NoQuorum | MetadataBehind | DiskFull | DiskHangs | CertificateExpired | NotServing)
+    }
+}
+
+/// The part that a node has in its cluster, according to its own metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    Joining,
+    Active,
+    Fenced,
+    /// It is only a controller, and does not know the quorum's leader.
+    WithoutLeader,
+    Stopping,
+}
+
+/// What the judgement needs besides the facts that clients get.
+#[derive(Debug)]
+pub(super) struct Circumstances {
+    pub(super) standing: Standing,
+    /// The age at which facts are outdated.
+    pub(super) max_age_ms: i64,
+    pub(super) is_full: bool,
+    pub(super) disk_hangs: bool,
+    /// Why changed certificates could not be read,
+    pub(super) unreadable_certificate: Option<String>,
+    /// and why other nodes may refuse those in use.
+    pub(super) refused_certificate: Option<String>,
+}
+
+/// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
+pub(super) fn of(facts: &NodeHealth, circumstances: &Circumstances) -> Vec<HealthProblem> {
+    let problem = |cause: Cause| {
+        let text = Str::from(describe(cause, facts, circumstances)?);
+        Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })
+    };
+    Cause::ALL.into_iter().filter_map(problem).collect()
+}
+
+/// Returns what is wrong and what to do, if the node has a problem with this cause.
+fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> Option<String> {
+    let (id, dir, max_age) = (facts.node_id, &facts.log_dir, circumstances.max_age_ms);
+    let (has_contact, is_controller) = (facts.contact_age_ms <= max_age, facts.controller_id == id);
+    let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
+    match cause {
+        Cause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
+        Cause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
+            let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
+            format!("the metadata of node {id} is {age} s old, and lacks {lag} committed entries: check its disk and its log")
+        }),
+        Cause::DiskFull => circumstances.is_full.then(|| {
+            let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
+            format!(
+                "the disk of node {id} is full, so it takes no records ({dir} has {free} bytes free, with a reserve of \
+                 {reserve}): delete topics or records, shorten their retention, or enlarge the disk"
+            )
+        }),
+        Cause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write of node {id} to {dir} hangs: check the disk")),
+        Cause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
+            format!("the certificate {} of node {id} has expired, so listener {} is refused: renew it", it.subject, it.listener)
+        }),
+        Cause::NotServing => match circumstances.standing {
+            Standing::Active => None,
+            Standing::Joining => Some(format!("broker {id} has not joined its cluster yet")),
+            Standing::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
+            Standing::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
+            Standing::Stopping => Some(format!("node {id} is stopping")),
+        },
+        Cause::VoterSilent => {
+            let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
+            let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
+            let (all, names) = (facts.voters.len(), voters(silent.iter().map(|voter| voter.id)));
+            Some(format!(
+                "controller {id} has had no answer from {names} for {least} s, so {} of {all} voters are left: start what is \
+                 down, or check the network",
+                all - silent.len()
+            ))
+        }
+        Cause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
+            "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
+        }),
+        Cause::StrayFolders => (facts.stray_folders > 0).then(|| {
+            format!(
+                "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these folders if \
+                 they are not needed",
+                facts.stray_folders
+            )
+        }),
+        Cause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
+            let left = match it.left_ms / DAY {
+                0 => "less than a day".to_owned(),
+                1 => "1 day".to_owned(),
+                days => format!("{days} days"),
+            };
+            format!("the certificate {} of node {id} expires in {left}: renew it", it.subject)
+        }),
+        Cause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
+            (Some(reason), _) => Some(format!("node {id} keeps its old certificates, and would not start again: {reason}")),
+            (None, Some(reason)) => Some(format!("node {id}: {reason}")),
+            (None, None) => None,
+        },
+    }
+}
+
+/// Describes a node without contact by the voters that answer it. It cannot know why the others do not.
+fn no_quorum(facts: &NodeHealth, max_age: i64) -> String {
+    let asked = facts.voters.iter().filter(|voter| voter.id != facts.node_id && voter.silence_ms >= 0);
+    // The first requests are sent a moment after the last contact.
+    let (silent, reached): (Vec<_>, Vec<_>) = asked.partition(|voter| voter.silence_ms > max_age / 2);
+    let (of_silent, of_reached) = (voters(silent.iter().map(|it| it.id)), voters(reached.iter().map(|it| it.id)));
+    let advice = match (silent.is_empty(), reached.is_empty()) {
+        (true, _) => "no controller sends it the metadata log. Check the logs of the voters".to_owned(),
+        (false, true) => format!("it gets no answer from {of_silent}. Start what is down, or check the network"),
+        (false, false) => {
+            format!(
+                "it reaches {of_reached}, but gets no answer from {of_silent}. Start what is down, or check the network"
+            )
+        }
+    };
+    let (id, age) = (facts.node_id, facts.contact_age_ms / 1000);
+    format!(
+        "node {id} has had no contact with the metadata quorum for {age} s, so its metadata may be outdated: {advice}"
+    )
+}
+
+/// Returns `voter 1`, or `voters 1, 2`.
+fn voters(ids: impl Iterator<Item = NodeId>) -> String {
+    let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+    format!("voter{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+}

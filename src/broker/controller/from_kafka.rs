@@ -1,0 +1,82 @@
+//! A data dir of Apache Kafka: its metadata log stays as it is, so that Kafka can start on it again.
+//!
+//! ```text
+//! __cluster_metadata-0/       Kafka's log and snapshots. Kafka ignores the folders in it
+//!   strandline/               this node's log, which begins with a snapshot of Kafka's metadata
+//!     kafka-end-offset        where Kafka's log ended then
+//!   strandline-1234/          the log of an earlier time, after which Kafka ran again
+//! ```
+//! If Kafka's log has grown, Kafka has run since, and its metadata is taken over again.
+//!
+//! Crash: `kafka-end-offset` is written last. A folder without it is removed, and made again.
+
+use std::path::Path;
+
+use strandline_common::ids::{Offset, ProducerId, Timestamp};
+use strandline_log::fs::{Durability, FileSystem, read_file, replace_file, with_suffix};
+use strandline_log::{Log, LogDir, StorageError};
+
+/// The folder of this node's log, in that of Kafka's.
+const OWN: &str = "strandline";
+/// The file with the end offset of Kafka's log.
+const KAFKA_END: &str = "kafka-end-offset";
+
+/// Returns the log of this node: `found` itself, or the one that continues it if Kafka has not run since.
+pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
+    let (fs, own) = (dir.handles().fs(), found.dir().join(OWN));
+    let path = own.join(KAFKA_END);
+    let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
+        return Ok(found);
+    };
+    let end = String::from_utf8_lossy(&text).trim().parse().unwrap_or(Offset::MAX);
+    if found.log_end_offset() <= end {
+        return open(dir, &found, now);
+    }
+    let earlier = with_suffix(&own, &format!("-{end}"));
+    fs.rename(&own, &earlier).map_err(StorageError::io("renaming", &own))?;
+    tracing::warn!(kept = %earlier.display(), "Apache Kafka has run on this data dir again: continuing from its metadata");
+    Ok(found)
+}
+
+/// Closes Kafka's log, and returns an empty one that continues at `end`.
+pub(super) fn continue_beside(
+    dir: &LogDir,
+    kafkas: &mut Log,
+    end: Offset,
+    now: Timestamp,
+) -> Result<Log, StorageError> {
+    let (fs, own) = (dir.handles().fs(), kafkas.dir().join(OWN));
+    kafkas.close(now)?;
+    if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
+        fs.remove_dir_all(&own).map_err(StorageError::io("removing", &own))?;
+    }
+    let mut log = open(dir, kafkas, now)?;
+    log.truncate_fully_and_start_at(end, now)?;
+    Ok(log)
+}
+
+/// Records that the log in `own` has a snapshot of Kafka's metadata up to `end`.
+pub(super) fn complete(fs: &dyn FileSystem, own: &Path, end: Offset) -> Result<(), StorageError> {
+    let path = own.join(KAFKA_END);
+    replace_file(fs, &path, end.to_string().as_bytes(), Durability::Synced)
+        .map_err(StorageError::io("writing", &path))?;
+    tracing::warn!(
+        "this is a data dir of Apache Kafka, whose metadata stays as it is. Kafka can start on it again, but will not know the \
+         topics, partitions, configs, users and ACLs that are created, changed or deleted from now on"
+    );
+    Ok(())
+}
+
+/// Returns the first producer id after a takeover. Kafka will continue with its own ids, and would take the first batches of a
+/// new producer for repetitions if one of ours had the same id. The time keeps the ids of two takeovers apart.
+pub(super) fn first_producer_id(now: Timestamp) -> ProducerId {
+    now.saturating_mul(1000)
+}
+
+fn open(dir: &LogDir, kafkas: &Log, now: Timestamp) -> Result<Log, StorageError> {
+    let (id, own) = (kafkas.partition().clone(), kafkas.dir().join(OWN));
+    kafkas.release();
+    let (log, report) = dir.open_log_in(own, id.clone(), kafkas.config().clone(), now)?;
+    report.notes.iter().for_each(|note| tracing::warn!(partition = %id, "{note}"));
+    Ok(log)
+}

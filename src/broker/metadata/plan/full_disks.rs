@@ -1,0 +1,105 @@
+//! Brokers whose disks are full: they hand their partitions to replicas that have room.
+//!
+//! ```text
+//! enough in-sync replicas have room   the full ones leave the ISR, and stay out of it until they have room
+//! too few have (min.insync.replicas)  the full ones stay in sync, and acks=all is refused. One with room leads, if there is one
+//! ```
+//! Internal topics do not change, because each broker keeps a reserve for them.
+
+use strandline_common::ids::NodeId;
+
+use super::change::{Change, min_in_sync};
+use super::failover::{change_of, first_ready};
+use crate::image::{Image, PartitionImage, TopicImage};
+use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
+use crate::topic_name::is_internal;
+
+/// The replicas of a partition that have no room.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// Their brokers; at least one.
+    pub full: Vec<NodeId>,
+    /// Whether at least `min.insync.replicas` other replicas are in sync.
+    pub has_enough: bool,
+}
+
+/// Returns the replicas of a partition that have no room; `None` if all have some.
+pub fn shortage(image: &Image, topic: &str, index: i32) -> Option<Shortage> {
+    shortage_of(image, topic, image.partition(topic, index)?)
+}
+
+fn shortage_of(image: &Image, topic: &str, partition: &PartitionImage) -> Option<Shortage> {
+    let is_full = |id: &NodeId| image.broker(*id).is_some_and(|broker| broker.is_full && !broker.fenced);
+    let full: Vec<NodeId> = partition.replicas.iter().copied().filter(is_full).collect();
+    if full.is_empty() || is_internal(topic) {
+        return None;
+    }
+    let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
+    Some(Shortage { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
+}
+
+/// Returns the next step after a broker has reported whether its disk is full: first the change of its state, and then the
+/// changes of its partitions. The only broker of a cluster has nothing to hand over.
+pub fn report_room(image: &Image, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
+    let Some(broker) = image.broker(id) else { return Vec::new() };
+    let is_full = is_full && image.brokers().nth(1).is_some();
+    if broker.is_full != is_full {
+        return vec![MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
+            broker_id: id,
+            broker_epoch: broker.epoch,
+            is_full: if is_full { 1 } else { -1 },
+            ..Default::default()
+        })];
+    }
+    let topics = image.topics().filter(|_| is_full);
+    let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
+    let own = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
+    own.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
+}
+
+fn hand_over(image: &Image, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
+    let partition = &topic.partitions[index];
+    let Shortage { full, has_enough } = shortage_of(image, &topic.name, partition)?;
+    if has_enough {
+        let mut change = Change::of(image, topic, index)?;
+        change.isr.retain(|id| !full.contains(id));
+        return change.finish();
+    }
+    let leader =
+        first_ready(image, &partition.replicas, &partition.isr).filter(|_| full.contains(&partition.leader))?;
+    Some(PartitionChangeRecord { leader, ..change_of(topic, index) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ResourceType;
+    use crate::plan::failover::tests::{apply, cluster};
+
+    /// Returns the leader and the ISR after a broker's heartbeats.
+    fn report(image: &mut Image, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
+        for _ in 0..2 {
+            let records = report_room(image, id, is_full);
+            apply(image, records);
+        }
+        assert!(report_room(image, id, is_full).is_empty());
+        let partition = image.partition("t", 0).unwrap();
+        (partition.leader, partition.isr.clone())
+    }
+
+    #[test]
+    fn full_replicas_leave_the_isr_only_while_enough_others_have_room() {
+        let mut image = cluster(&[&[1, 2, 3]]);
+        image.set_config((ResourceType::Topic, "t"), "min.insync.replicas", Some("2")).unwrap();
+        assert_eq!(report(&mut image, 1, true), (2, vec![2, 3]));
+        assert_eq!(shortage(&image, "t", 0), Some(Shortage { full: vec![1], has_enough: true }));
+        assert_eq!(report(&mut image, 2, true), (3, vec![2, 3]));
+        assert_eq!(report(&mut image, 3, true), (3, vec![2, 3]));
+        assert_eq!(shortage(&image, "t", 0), Some(Shortage { full: vec![1, 2, 3], has_enough: false }));
+        let mut restored = Image::default();
+        apply(&mut restored, image.records());
+        assert_eq!(shortage(&restored, "t", 0), shortage(&image, "t", 0));
+        [1, 2, 3].into_iter().for_each(|id| drop(report(&mut image, id, false)));
+        assert_eq!(shortage(&image, "t", 0), None);
+    }
+}

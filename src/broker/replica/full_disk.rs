@@ -1,0 +1,106 @@
+//! What partitions do while a disk is full: that of this broker, or that of another replica.
+//!
+//! A leader refuses the records of producers before it writes them. Internal topics and transaction markers go on, and what
+//! is deleted frees its space without `file.delete.delay.ms`. The metadata decides who leads and who is in sync
+//! ([`Shortage`]).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
+use strandline_log::Origin;
+use strandline_log::room::Room;
+use strandline_metadata::plan::Shortage;
+use strandline_metadata::topic_name::is_internal;
+
+use super::{Partition, ReplicaManager, WriteError};
+
+/// Returns the replicas of a partition that have no room, according to the metadata.
+pub(super) type ShortageOf = Box<dyn Fn(&TopicPartition) -> Option<Shortage> + Send + Sync>;
+
+/// What the partitions of a broker know about disks.
+#[derive(Default)]
+pub(super) struct Disks {
+    known: OnceLock<(Arc<Room>, ShortageOf)>,
+    /// Whether the metadata has any full broker. Otherwise an append need not read it.
+    is_any_full: AtomicBool,
+}
+
+impl Disks {
+    fn shortage(&self, id: &TopicPartition) -> Option<Shortage> {
+        self.known.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
+    }
+
+    /// Returns the room of this broker if its disk is full.
+    fn own_if_full(&self) -> Option<&Room> {
+        self.known.get().map(|(room, _)| &**room).filter(|room| room.is_full())
+    }
+}
+
+impl Partition {
+    /// Checks that this disk has room for a producer's batch, and with `all` that enough in-sync replicas have.
+    pub(super) fn check_room(&self, origin: Origin, all: bool) -> Result<(), WriteError> {
+        let disks = &self.shared_state.disks;
+        if origin != Origin::Client {
+            return Ok(());
+        }
+        if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
+            return Err(WriteError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
+        }
+        let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
+        // This broker knows its own disk better than the metadata does.
+        match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
+            Some(id) => Err(WriteError::DiskFull(format!("broker {id}, which has a replica,"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a follower must stay out of the ISR, because it has no room and enough others have.
+    pub(super) fn is_kept_out(&self, node: NodeId) -> bool {
+        let shortage = self.shared_state.disks.shortage(&self.id);
+        shortage.is_some_and(|shortage| shortage.has_enough && shortage.full.contains(&node))
+    }
+}
+
+impl ReplicaManager {
+    /// Makes the partitions heed the room of this broker and of others. Only the first call counts.
+    pub fn heed_disks(&self, room: Arc<Room>, shortage: ShortageOf) {
+        self.shared_state.disks.known.get_or_init(|| (room, shortage));
+    }
+
+    /// Sets whether the metadata has a broker whose disk is full.
+    pub fn set_any_full(&self, is_any_full: bool) {
+        self.shared_state.disks.is_any_full.store(is_any_full, Ordering::Relaxed);
+    }
+
+    /// Frees the space of all records that are deleted or due for retention.
+    pub fn free_space(&self, now: Timestamp) {
+        self.empty_trash(Timestamp::MAX);
+        for partition in self.all_open() {
+            // Retention keeps an active segment unless it is too old.
+            let rolled =
+                partition.with_log(|log| match log.size() > 0 && log.log_start_offset() == log.log_end_offset() {
+                    true => log.roll(now),
+                    false => Ok(()),
+                });
+            if let Err(error) = rolled {
+                tracing::debug!(partition = %partition.id(), %error, "could not close a segment of deleted records");
+            }
+        }
+        self.enforce_retention(now);
+        self.empty_trash(Timestamp::MAX);
+    }
+
+    /// Unlinks all removed files if the disk is full.
+    pub(super) fn empty_trash_if_full(&self) {
+        if self.shared_state.disks.own_if_full().is_some() {
+            self.empty_trash(Timestamp::MAX);
+        }
+    }
+
+    /// Returns a partition whose log accepts no writes until it is opened again.
+    pub fn failed_log(&self) -> Option<TopicPartition> {
+        let failed = self.all_open().into_iter().find(|partition| partition.with_log(|log| log.needs_reopening()));
+        failed.map(|partition| partition.id().clone())
+    }
+}
