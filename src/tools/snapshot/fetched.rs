@@ -13,6 +13,8 @@
 //! The cluster goes on meanwhile. Compaction may replace a record by one after the high watermark of step 3, and a transaction
 //! that ends during that step may have its marker in some partitions only. Each further round is shorter, and mends what
 //! happened in those before it. What may have happened in the last one is named in a note.
+//!
+//! A topic that is deleted meanwhile is left out, and the round begins again. A topic with its name and a new id is another one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -27,11 +29,12 @@ use strandline_broker::write_positions;
 use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use strandline_common::shutdown::Shutdown;
 use strandline_config::{Values, rules, topic as key};
 use strandline_log::AppendError;
 use strandline_log::checkpoint::Offsets;
 use strandline_log::fs::{OpenMode, SharedFs};
-use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_metadata::records::{PartitionRecord, RemoveTopicRecord, TopicRecord};
 use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
@@ -42,6 +45,7 @@ use strandline_scan::{FetchSource, ScanError};
 
 use super::access::{Access, listed};
 use super::assemble::{Assembled, CopyError, open_log};
+use super::deletions::Watch;
 use super::folder::{self, Manifest};
 use super::groups::Groups;
 use super::mask::Mask;
@@ -183,16 +187,16 @@ impl Fetched<'_> {
         values: &Values,
     ) -> Result<(), FetchedError> {
         let clock = self.admin.network().connector().clock.clone();
-        let (began, mut round) = (clock.monotonic(), 0);
+        let (began, mut round, mut is_first) = (clock.monotonic(), 0, true);
         let groups = loop {
-            let views = self.views(topics)?;
-            views.iter().try_for_each(|topic| self.add_topic(topic))?;
-            let before = self.wait(offsets(self.admin, partitions(&views), LATEST))?;
-            let note = self.wait(wait_for_commits(self.admin))?;
-            let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
-            let groups = self.wait(Groups::read(self.admin, is_copied, topics.is_none()))?;
-            let found = self.add_new_records(&views, &before, mask)?;
-            let overtaken = self.overtaken(&found)?;
+            let views = self.views(topics, std::mem::take(&mut is_first))?;
+            self.leave_out(&views)?;
+            let watch =
+                Watch::begin(self.admin.network(), views.iter().map(|topic| (topic.name.to_string(), topic.id)));
+            let (groups, note, overtaken) = match self.round(&views, &watch, topics.is_none(), mask) {
+                Err(_) if self.wait(watch.has_deletions()) => continue,
+                ended => ended?,
+            };
             round += 1;
             if overtaken.is_empty() || round == MAX_ROUNDS {
                 self.copy.notes.extend(note.into_iter().chain(overtaken));
@@ -220,13 +224,55 @@ impl Fetched<'_> {
         Ok(())
     }
 
-    /// Returns these topics, or all, in the order of their names.
-    fn views(&self, topics: Option<&[String]>) -> Result<Vec<Arc<TopicView>>, ClientError> {
+    /// Copies what is new. Returns the groups, a note about unfinished commits, and how the cluster has overtaken the round.
+    fn round(
+        &mut self,
+        views: &[Arc<TopicView>],
+        watch: &Watch,
+        is_whole: bool,
+        mask: &mut Option<Mask>,
+    ) -> Result<(Groups, Option<String>, Vec<String>), FetchedError> {
+        views.iter().try_for_each(|topic| self.add_topic(topic))?;
+        let before = self.wait(offsets(self.admin, partitions(views), LATEST))?;
+        let note = self.wait(wait_for_commits(self.admin))?;
+        let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
+        let groups = self.wait(Groups::read(self.admin, is_copied, is_whole))?;
+        let found = self.add_new_records(views, &before, watch.deleted(), mask)?;
+        Ok((groups, note, self.overtaken(&found)?))
+    }
+
+    /// Removes the topics from the copy that the cluster lacks, or has with another id.
+    fn leave_out(&mut self, current: &[Arc<TopicView>]) -> Result<(), FetchedError> {
+        let current: HashMap<&str, Uuid> = current.iter().map(|topic| (&*topic.name, topic.id)).collect();
+        let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.ids.0);
+        for (name, topic) in self.topics.extract_if(.., is_gone) {
+            let copy = &mut self.copy;
+            for index in 0..copy.image.topic(&name).map_or(0, |known| known.partitions.len()) {
+                let dir = copy.root.join(format!("{name}-{index}"));
+                if self.fs.stat(&dir).map_err(CopyError::file(&dir))?.is_some() {
+                    self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
+                }
+            }
+            copy.image.apply(&MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.ids.1 }))?;
+            copy.ends.retain(|id, _| id.topic != name);
+            copy.starts.retain(|id, _| id.topic != name);
+            copy.replicas.remove(&name);
+            let has_new =
+                if current.contains_key(name.as_str()) { ", and has the new topic with its name" } else { "" };
+            copy.notes.push(format!("topic {name} was deleted meanwhile: the snapshot leaves it out{has_new}"));
+        }
+        Ok(())
+    }
+
+    /// Returns these topics, or all, in the order of their names. Only in the first round must all of them exist.
+    fn views(&self, topics: Option<&[String]>, is_first: bool) -> Result<Vec<Arc<TopicView>>, ClientError> {
         let mut topics = match topics {
             None => self.wait(self.admin.list_topics(false))?,
             Some(names) => {
                 let each = self.wait(self.admin.describe_topics(names))?;
-                each.into_iter().map(|(_, topic)| topic).collect::<Result<Vec<_>, _>>()?
+                let is_wanted =
+                    |topic: &Result<_, _>| is_first || !topic.as_ref().is_err_and(ClientError::is_missing_topic);
+                each.into_iter().map(|(_, topic)| topic).filter(is_wanted).collect::<Result<Vec<_>, _>>()?
             }
         };
         topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -264,7 +310,8 @@ impl Fetched<'_> {
         let described = self.wait(self.admin.describe_configs(&[Resource::Topic(topic.name.to_string())], false))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
-        let mut added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
+        let added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
+        let added = self.topics.entry(topic.name.to_string()).or_insert(added);
         for (_, configs) in described {
             for config in configs? {
                 let (name, value) = (&config.name, config.value.as_deref());
@@ -281,15 +328,16 @@ impl Fetched<'_> {
                 }
             }
         }
-        self.topics.insert(topic.name.to_string(), added);
         Ok(id)
     }
 
     /// Copies the records up to the current high watermarks that the copy lacks. `before` has earlier high watermarks.
+    /// Fails at once after `stop`.
     fn add_new_records(
         &mut self,
         topics: &[Arc<TopicView>],
         before: &Offsets,
+        stop: &Shutdown,
         mask: &mut Option<Mask>,
     ) -> Result<BTreeMap<TopicPartition, Found>, FetchedError> {
         let ends = self.wait(offsets(self.admin, partitions(topics), LATEST))?;
@@ -298,6 +346,7 @@ impl Fetched<'_> {
         for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
             let Some(ids) = self.topics.get(&id.topic).map(|topic| topic.ids) else { continue };
             let source = FetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
+            let source = source.until(stop);
             let part = Part { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
             let found = self.add_partition(&part, start.min(end)..end, mask)?;
             self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= found.has_gaps);
@@ -337,7 +386,7 @@ impl Fetched<'_> {
             return Ok(());
         }
         self.add_topic(&topic)?;
-        self.add_new_records(&[topic], &Offsets::new(), mask).map(drop)
+        self.add_new_records(&[topic], &Offsets::new(), &Shutdown::new(), mask).map(drop)
     }
 
     /// Copies those of these offsets that the copy lacks. If retention deletes records before they are read, the copy begins
@@ -393,8 +442,9 @@ impl Fetched<'_> {
                 if offset >= range.end {
                     break;
                 }
-                if log.log_end_offset() == 0 && offset > 0 {
-                    log.truncate_fully_and_start_at(offset, self.now)?;
+                // Compaction does not move the start of a log, and a batch may begin before it.
+                if log.log_end_offset() == 0 && offset.min(range.start) > 0 {
+                    log.truncate_fully_and_start_at(offset.min(range.start), self.now)?;
                 }
                 found.add(&batch, *recent);
                 last_producer = batch.producer_id().max(last_producer);
@@ -410,7 +460,7 @@ impl Fetched<'_> {
         }
         if log.log_end_offset() == 0 && range.end > 0 {
             // Its records were deleted, and the next one must not get their offsets.
-            log.truncate_fully_and_start_at(range.end, self.now)?;
+            log.truncate_fully_and_start_at(range.start, self.now)?;
         }
         log.close_unsynced(self.now)?;
         if log.log_end_offset() < range.end {

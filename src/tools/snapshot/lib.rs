@@ -27,6 +27,7 @@ mod archive;
 mod as_of;
 mod assemble;
 mod defaults;
+mod deletions;
 mod destination;
 mod diff;
 mod expiry;

@@ -1,0 +1,55 @@
+//! Notices that a topic is deleted while a snapshot reads it. A reader alone would wait for the topic until its timeout.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::Uuid;
+use strandline_common::shutdown::{BeginOnDrop, Shutdown};
+use strandline_network::{MetadataScope, Network};
+
+/// The pause between two looks at the client's metadata. A reader that fails refreshes it.
+const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+
+/// Watches some topics until it is dropped.
+pub(super) struct Watch {
+    network: Arc<Network>,
+    /// The id of each topic, which is zero before Kafka 2.8.
+    ids: Arc<HashMap<String, Uuid>>,
+    deleted: Shutdown,
+    _ends: BeginOnDrop,
+}
+
+impl Watch {
+    /// Begins to watch these topics, which the metadata of `network` has.
+    pub(super) fn begin(network: &Arc<Network>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
+        let (ended, _ends) = Shutdown::scoped();
+        let watch =
+            Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
+        let (network, ids, deleted) = (network.clone(), watch.ids.clone(), watch.deleted.clone());
+        watch.network.connector().runtime.spawn(async move {
+            while ended.unless_begun(network.connector().clock.sleep(BETWEEN_LOOKS)).await.is_some() {
+                if lacks_any(&network, &ids) {
+                    return deleted.begin();
+                }
+            }
+        });
+        watch
+    }
+
+    /// Returns the signal that one of the topics was deleted.
+    pub(super) fn deleted(&self) -> &Shutdown {
+        &self.deleted
+    }
+
+    /// Returns whether one of the topics was deleted, as far as the cluster answers.
+    pub(super) async fn has_deletions(&self) -> bool {
+        self.deleted.has_begun()
+            || self.network.refresh(MetadataScope::All, false).await.is_ok() && lacks_any(&self.network, &self.ids)
+    }
+}
+
+fn lacks_any(network: &Network, ids: &HashMap<String, Uuid>) -> bool {
+    let view = network.view();
+    ids.iter().any(|(name, id)| view.topics.get(name.as_str()).is_none_or(|topic| topic.id != *id))
+}
