@@ -220,7 +220,9 @@ impl Admin {
         let mut report = survey.report(&planned);
         if !options.dry_run {
             let mut mover = Mover::new(self, options);
-            mover.run(&survey, &report.moves, true).await?;
+            if !mover.run(&survey, &report.moves, true).await? {
+                report.notes.push("some topics were deleted meanwhile, and did not move".to_owned());
+            }
             report.notes.extend(mover.finish().await?);
         }
         Ok(report)

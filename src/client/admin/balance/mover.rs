@@ -38,7 +38,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Executes `moves`, which begin with those that the survey found in progress. Returns whether all were started:
-    /// unless the factor may change, a partition that was deleted or has another factor by now is skipped.
+    /// a partition whose topic was deleted is skipped, and unless the factor may change, one that has another factor by now.
     pub(super) async fn run(&mut self, survey: &Survey, moves: &[Move], may_change_factor: bool) -> Result<bool> {
         self.progress.partitions += moves.len();
         self.progress.bytes = moves.iter().fold(self.progress.bytes, |sum, one| sum.saturating_add(one.bytes));
@@ -59,6 +59,9 @@ impl<'a> Mover<'a> {
                 copied += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
                 batch.push(next);
             }
+            self.admin.list_topics(true).await?;
+            let view = self.admin.network.view();
+            batch.retain(|one| survey.is_same(&one.partition, &view));
             let skipped = self.start(&batch, may_change_factor).await?;
             batch.retain(|one| !skipped.contains(&one.partition));
             started.extend_from_slice(&batch);
@@ -66,7 +69,7 @@ impl<'a> Mover<'a> {
             self.until_at_most(AT_ONCE / 2, &mut started).await?;
         }
         self.until_at_most(0, &mut started).await?;
-        self.confirm(&all).await?;
+        self.confirm(survey, &all).await?;
         Ok(all.len() == new.len())
     }
 
@@ -118,13 +121,13 @@ impl<'a> Mover<'a> {
     }
 
     /// Waits until the metadata has the targets of these moves. A move that another client has cancelled never gets there.
-    async fn confirm(&self, moves: &[&Move]) -> Result<()> {
+    async fn confirm(&self, survey: &Survey, moves: &[&Move]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + LAG;
         loop {
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            let other = moves.iter().find_map(|one| {
+            let other = moves.iter().filter(|one| survey.is_same(&one.partition, &view)).find_map(|one| {
                 let replicas = &view.partition(&one.partition.topic, one.partition.partition)?.replicas;
                 (*replicas != one.after).then(|| {
                     let (name, after) = (&one.partition, &one.after);

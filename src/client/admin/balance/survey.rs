@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
+use strandline_network::metadata::ClusterView;
 use strandline_protocol::ErrorCode;
 
 use super::plan::{self, Broker, Partition, Role, TooFewBrokers};
@@ -17,6 +18,8 @@ pub(super) struct Survey {
     /// The partitions in the order of their names, and these names.
     pub(super) partitions: Vec<Partition>,
     pub(super) names: Vec<TopicPartition>,
+    /// The id of each topic; zero before Kafka 2.8.
+    pub(super) ids: HashMap<String, Uuid>,
     /// The moves in progress that go on.
     pub(super) moving: Vec<Move>,
     /// The moves in progress that must be cancelled, because their target has a leaving broker.
@@ -52,6 +55,7 @@ impl Survey {
             }
         };
         for topic in &topics {
+            survey.ids.insert(topic.name.to_string(), topic.id);
             for (index, view) in (0..).zip(&topic.partitions) {
                 let name = TopicPartition::new(&*topic.name, index);
                 let (mut replicas, bytes) = (view.replicas.clone(), sizes.remove(&name).unwrap_or(0));
@@ -138,6 +142,11 @@ impl Survey {
             self.brokers.push(Broker { id, rack: described.broker.rack, role });
         }
         Ok(sizes)
+    }
+
+    /// Returns whether a partition of the survey belongs to the same topic in `view`. A topic with a new id is another one.
+    pub(super) fn is_same(&self, partition: &TopicPartition, view: &ClusterView) -> bool {
+        view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.ids.get(&partition.topic)
     }
 
     /// Returns the plan of a drain.

@@ -1,0 +1,58 @@
+"""A topic is deleted while something else needs it: a broker that is down, a snapshot, a drain."""
+
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support.brokers import strandline_binary
+from support.waiting import until
+
+
+def test_a_broker_that_was_down_removes_the_records(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path, brokers=3, config={"log.segment.delete.delay.ms": 0}) as cluster:
+        cluster.create_topic("customers", 1, 3)
+        with cluster.producer() as producer:
+            producer.send("customers", "forget").result()
+        cluster.brokers[2].stop()
+        cluster.topic("customers").delete()
+        cluster.brokers[2].start()
+        until("the folders are gone", lambda: not list(tmp_path.glob("*/customers-*")))
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_snapshot_leaves_it_out(tmp_path: Path, is_created_again: bool) -> None:
+    with sl.Cluster() as cluster, cluster.producer() as producer, ThreadPoolExecutor() as pool:
+        for topic in ("orders", "scratch"):
+            producer.send(topic, "1").result()
+        held = cluster.brokers[0].hold_requests("Fetch", times=1)
+        command = [strandline_binary(), "snapshot", tmp_path / "backup", "-b", cluster.bootstrap_servers]
+        job = pool.submit(subprocess.run, command, capture_output=True, text=True, check=True)
+        held.wait()
+        cluster.topic("scratch").delete()
+        if is_created_again:
+            cluster.create_topic("scratch")
+        held.end()
+        assert "scratch was deleted meanwhile" in job.result().stdout + job.result().stderr
+    backup = sl.open_log(tmp_path / "backup")
+    counts = {name: backup.topic(name).scan().count() for name in backup.topics()}
+    assert counts == ({"orders": 1, "scratch": 0} if is_created_again else {"orders": 1})
+
+
+def test_a_drain_takes_a_topic_with_a_new_id_for_another_one() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("scratch", partitions=6, replication_factor=2)
+        with cluster.producer() as producer:
+            for number in range(600):
+                producer.send("scratch", os.urandom(5_000), partition=number % 6)
+        command = [strandline_binary(), "cluster", "drain", "2", "--throttle", "1000", "-b", cluster.bootstrap_servers]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as drain:
+            assert drain.stderr is not None
+            drain.stderr.readline()
+            cluster.topic("scratch").delete()
+            cluster.create_topic("scratch", partitions=6, replication_factor=1)
+            said = drain.communicate()[1]
+        assert drain.returncode == 0, said
