@@ -1,20 +1,23 @@
-//! `strandline init`: writes the files of a new cluster with TLS, users and access control.
+//! `strandline init`: writes the files of a new cluster with TLS, users and access control, or changes them.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use strandline_cluster::{NewCluster, NewFile};
+use strandline_cluster::{NewCluster, NewFile, WrittenCluster};
 use strandline_common::clock::SystemClock;
-use strandline_log::fs::RealFs;
+use strandline_log::fs::{RealFs, remove_if_there, with_suffix};
 
 use super::{Failure, os};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline init secure --user alice\n         \
-                        strandline init secure kafka-1.example kafka-2.example kafka-3.example --target /srv/kafka")]
+                        strandline init secure kafka-1.example kafka-2.example kafka-3.example --target /srv/kafka\n         \
+                        strandline init secure --add kafka-4.example\n         \
+                        strandline init secure --renew --days 365")]
+#[command(group(clap::ArgGroup::new("change").conflicts_with_all(["hosts", "nodes", "users", "target"])))]
 pub(super) struct Init {
-    /// The folder to create
+    /// The folder to create, or to change
     folder: PathBuf,
     /// A host for each node; nodes on the same host get the next ports [default: three times localhost]
     #[arg(value_name = "HOST")]
@@ -34,10 +37,60 @@ pub(super) struct Init {
     /// How many days the certificates are valid
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
+    /// Add a node on this host to the cluster in the folder
+    #[arg(long, value_name = "HOST", group = "change")]
+    add: Option<String>,
+    /// Give each node in the folder a new key and certificate
+    #[arg(long, group = "change")]
+    renew: bool,
+    /// Make a new CA, which nodes and clients trust besides the old one; --renew comes next
+    #[arg(long, group = "change")]
+    new_ca: bool,
+    /// Trust only the newest CA; this comes after --new-ca and --renew
+    #[arg(long, group = "change")]
+    drop_old_ca: bool,
 }
 
 impl Init {
     pub(super) fn run(self) -> Result<(), Failure> {
+        if self.add.is_some() || self.renew || self.new_ca || self.drop_old_ca { self.change() } else { self.create() }
+    }
+
+    fn change(&self) -> Result<(), Failure> {
+        let (fs, shown) = (RealFs::shared(), self.folder.display());
+        let (cluster, validity) =
+            (WrittenCluster::read(fs.as_ref(), &self.folder)?, (SystemClock::shared().now(), self.days));
+        let (files, next) = if let Some(host) = &self.add {
+            let node = cluster.add(host, self.port, validity)?;
+            let (id, properties) = (node.id, format!("{}/server.properties", node.path));
+            let folder = self.folder.join(format!("node-{id}"));
+            let made = os::create_private_folder(&folder).and_then(|()| std::fs::create_dir(folder.join("data")));
+            made.map_err(|cause| format!("{}: {cause}", folder.display()))?;
+            let next = format!(
+                "Copy {shown}/node-{id} to {host}, and start the node. It joins without partitions and without a vote:\n  \
+                 strandline serve {properties}\n`strandline cluster balance` gives it partitions, and `strandline cluster \
+                 add-voter` a vote."
+            );
+            (node.files, next)
+        } else if self.renew {
+            let (files, until) = cluster.renew(validity)?;
+            (files, format!("They are valid until {until}. Copy each to its host: a node that runs reads it again."))
+        } else if self.new_ca {
+            let next = "Copy ca.pem to each host, and the properties to each client. When all have them, use --renew.";
+            (cluster.new_authority(validity)?, next.to_owned())
+        } else {
+            (cluster.drop_old_authorities()?, "Copy ca.pem to each host, and the properties to each client.".to_owned())
+        };
+        for file in &files {
+            let path = self.folder.join(&file.name);
+            replace(&path, file).map_err(|cause| format!("{}: {cause}", path.display()))?;
+            println!("Wrote {}", path.display());
+        }
+        println!("{next}");
+        Ok(())
+    }
+
+    fn create(&self) -> Result<(), Failure> {
         let shown = self.folder.display();
         let fail = |path: &Path, cause: std::io::Error| Failure::Sentence(format!("{}: {cause}", path.display()));
         let hosts = match self.hosts.is_empty() {
@@ -86,7 +139,7 @@ impl Init {
         );
         println!("For tests that is all. For production:");
         println!("  {shown}/ca.key signs certificates that every node trusts: keep it away from the nodes.");
-        println!("  The certificates are valid until {until}: replace keystore.pem of each node before that.");
+        println!("  The certificates are valid until {until}: renew them before that, with --renew.");
         println!("  server.properties has the password of the brokers, and admin.properties that of admin.");
         if !os::HAS_PRIVATE_FILES {
             println!("  The keys and passwords are not protected: every user who can read {shown} can read them.");
@@ -98,4 +151,15 @@ impl Init {
 
 fn write(path: &Path, file: &NewFile) -> std::io::Result<()> {
     os::create_file(path, file.is_secret)?.write_all(file.text.as_bytes())
+}
+
+/// Writes a file under another name first, because a running node may read it at any time.
+fn replace(path: &Path, file: &NewFile) -> std::io::Result<()> {
+    let (fs, beside) = (RealFs::shared(), with_suffix(path, ".tmp"));
+    remove_if_there(fs.as_ref(), &beside)?;
+    write(&beside, file)?;
+    if path.exists() {
+        fs.set_access(&beside, Some(path))?;
+    }
+    std::fs::rename(&beside, path)
 }

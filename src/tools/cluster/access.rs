@@ -168,7 +168,7 @@ fn certify(settings: &mut BrokerSettings, host: &str) -> Result<String, String> 
     names.extend(names_of(host));
     names.sort();
     names.dedup();
-    let (certificate, key) = authority.certify("broker", names)?;
+    let (certificate, key) = authority.certify("broker", names, None)?;
     settings.set("ssl.keystore.certificate.chain", &certificate);
     settings.set("ssl.keystore.key", &key);
     settings.set("ssl.truststore.certificates", &authority.certificate);

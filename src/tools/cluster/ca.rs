@@ -1,9 +1,17 @@
 //! A CA that is made for one cluster, and the certificates that it signs.
+//!
+//! They have the key usages and key identifiers that RFC 5280 requires, and strict clients check.
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, date_time_ymd,
+};
 use strandline_common::datetime;
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{NodeId, Timestamp};
+use strandline_security::expiry::Certificate;
 
+/// The name of a cluster's CA begins with this.
+pub(super) const NAME: &str = "Strandline cluster CA";
 /// A day, in milliseconds.
 const DAY: Timestamp = 86_400_000;
 
@@ -18,6 +26,16 @@ impl Validity {
     /// Returns the validity for this number of days from `now`. It begins a day earlier, because clocks differ.
     pub(super) fn days(now: Timestamp, days: u32) -> Validity {
         Validity { from: now - DAY, until: now + Timestamp::from(days) * DAY }
+    }
+
+    /// Returns the validity of a node's certificate: a week more for each node before it, so that no two expire together.
+    pub(super) fn of_node(self, id: NodeId) -> Validity {
+        Validity { until: self.until + Timestamp::from(id.clamp(1, 100) - 1) * 7 * DAY, ..self }
+    }
+
+    /// Returns the validity of the CA of such certificates: ten years more, in which it can renew them.
+    pub(super) fn of_authority(self) -> Validity {
+        Validity { until: self.until + 3650 * DAY, ..self }
     }
 
     /// Returns the last day, such as `2036-12-31`.
@@ -39,41 +57,66 @@ impl Validity {
 /// A CA with its key.
 pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
-    validity: Option<Validity>,
-    /// Its certificate in PEM.
+    /// Its certificate in PEM; for a CA that was read, the text that had it.
     pub(super) certificate: String,
     /// Its private key in PEM.
     pub(super) key: String,
 }
 
 impl CertificateAuthority {
-    /// Makes a CA. Without a validity its certificates do not expire.
+    /// Makes a CA. Without a validity it does not expire.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let key = KeyPair::generate().map_err(fail)?;
-        let mut own = CertificateParams::default();
-        own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        own.distinguished_name.push(DnType::CommonName, name);
+        let (key, mut own) = (KeyPair::generate().map_err(fail)?, of_authority(name));
         if let Some(validity) = validity {
             validity.apply(&mut own);
         }
         let certificate = own.self_signed(&key).map_err(fail)?.pem();
         let text = key.serialize_pem();
-        Ok(CertificateAuthority { issuer: Issuer::new(own, key), validity, certificate, key: text })
+        Ok(CertificateAuthority { issuer: Issuer::new(own, key), certificate, key: text })
     }
 
-    /// Returns a certificate for a node with these host names and addresses, and its key, in PEM.
-    pub(super) fn certify(&self, name: &str, hosts: Vec<String>) -> Result<(String, String), String> {
+    /// Reads a CA that [`CertificateAuthority::new`] has made, from its key and a text with its certificate among others.
+    /// Returns it with that certificate.
+    pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, Certificate), String> {
+        let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
+        let own = Certificate::all_in(certificates).into_iter().find(|one| one.public_key == pair.der_bytes());
+        let own = own.ok_or("ca.key belongs to no certificate in ca.pem")?;
+        let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
+        let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;
+        let issuer = Issuer::new(of_authority(name), pair);
+        Ok((CertificateAuthority { issuer, certificate: certificates.to_owned(), key: key.to_owned() }, own))
+    }
+
+    /// Returns a certificate for a node with these host names and addresses, and its key, in PEM. Without a validity it does
+    /// not expire.
+    pub(super) fn certify(
+        &self,
+        name: &str,
+        hosts: Vec<String>,
+        validity: Option<Validity>,
+    ) -> Result<(String, String), String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
         let key = KeyPair::generate().map_err(fail)?;
         let mut own = CertificateParams::new(hosts).map_err(fail)?;
         own.distinguished_name.push(DnType::CommonName, name);
-        if let Some(validity) = self.validity {
+        own.is_ca = IsCa::ExplicitNoCa;
+        own.use_authority_key_identifier_extension = true;
+        own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        if let Some(validity) = validity {
             validity.apply(&mut own);
         }
         Ok((own.signed_by(&key, &self.issuer).map_err(fail)?.pem(), key.serialize_pem()))
     }
+}
+
+fn of_authority(name: &str) -> CertificateParams {
+    let mut own = CertificateParams::default();
+    own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    own.distinguished_name.push(DnType::CommonName, name);
+    own
 }
 
 /// Returns the host names and addresses in the certificate of a node. A node on this machine has those of the machine.

@@ -54,6 +54,7 @@ mod settings;
 mod snapshots;
 mod tables;
 mod waits;
+mod written_cluster;
 
 pub use access::Access;
 pub use console::LocalControl;
@@ -70,3 +71,4 @@ pub use runner::BrokerState;
 pub use running::{BoundBroker, RunningBroker, StartError};
 pub use settings::{BrokerSettings, SettingsError};
 pub use tables::log_source;
+pub use written_cluster::{AddedNode, WrittenCluster};

@@ -23,7 +23,7 @@ use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
 use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
 
-use super::ca::{CertificateAuthority, Validity, names_of};
+use super::ca::{self, CertificateAuthority, Validity, names_of};
 
 /// The user of the brokers.
 const BROKER: &str = "broker";
@@ -39,7 +39,7 @@ pub struct NewCluster {
     pub nodes: Vec<NewNode>,
     /// The files that belong to no single node.
     pub files: Vec<NewFile>,
-    /// The last day on which its certificates are valid.
+    /// The day on which the first of its certificates expires.
     pub valid_until: String,
     cluster_id: String,
     /// The passwords of its users.
@@ -68,11 +68,11 @@ pub struct NewFile {
 }
 
 impl NewFile {
-    fn open(name: &str, text: &str) -> NewFile {
-        NewFile { name: name.to_owned(), text: text.to_owned(), is_secret: false }
+    pub(super) fn open(name: impl Into<String>, text: &str) -> NewFile {
+        NewFile { name: name.into(), text: text.to_owned(), is_secret: false }
     }
 
-    fn secret(name: impl Into<String>, text: String) -> NewFile {
+    pub(super) fn secret(name: impl Into<String>, text: String) -> NewFile {
         NewFile { name: name.into(), text, is_secret: true }
     }
 }
@@ -98,7 +98,7 @@ impl NewCluster {
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the folder is not valid UTF-8")?;
         let validity = Validity::days(now, days);
-        let authority = CertificateAuthority::new("Strandline cluster CA", Some(validity))?;
+        let authority = CertificateAuthority::new(ca::NAME, Some(validity.of_authority()))?;
         let mut places: Vec<NodeAddress> = Vec::new();
         for host in hosts {
             let before = places.iter().filter(|place| place.host == *host).count();
@@ -129,7 +129,7 @@ impl NewCluster {
         for (index, place) in places.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
-            let (certificate, key) = authority.certify(&folder, names_of(&place.host))?;
+            let (certificate, key) = authority.certify(&folder, names_of(&place.host), Some(validity.of_node(id)))?;
             // In a properties file, a backslash begins an escape.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
             let settings = settings(id, places.len(), place, &path, &controllers, &passwords[0].1);
@@ -182,7 +182,7 @@ fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRe
 }
 
 /// Returns a host as it is written before a port.
-fn bracketed(host: &str) -> String {
+pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
@@ -232,10 +232,14 @@ transaction.state.log.min.isr={in_sync}
     )
 }
 
+/// Returns certificates as the value of a property, in which their lines are joined by blanks.
+pub(super) fn as_value(certificates: &str) -> String {
+    certificates.trim().lines().map(str::trim).collect::<Vec<_>>().join(" \\\n  ")
+}
+
 fn client(servers: &str, user: &str, password: &Secret, authority: &str) -> String {
     let password = password.reveal();
-    // In one value, the lines of the certificate are joined by blanks.
-    let authority = authority.trim().lines().map(str::trim).collect::<Vec<_>>().join(" \\\n  ");
+    let authority = as_value(authority);
     format!(
         "# The settings of {user}, for this package and for Kafka's own tools and clients.
 bootstrap.servers={servers}
