@@ -53,8 +53,22 @@ kafka() {
   [ "$CARGO_TARGET_DIR/peers.jsa" -nt .peers/lib/.complete ] || PYTHONPATH=tests $bin/python -m support.classes
 }
 
+# Debian's package would start a server, and conda-forge's lacks the tool. So only this file of the package is unpacked.
+unpack_promtool() {
+  local folder=.venv/.prometheus
+  if has promtool || [ -x $folder/bin/promtool ]; then return; fi
+  mkdir -p $folder/bin
+  if has apt-get && (cd $folder && apt-get download -qq prometheus 2>/dev/null); then
+    dpkg-deb --fsys-tarfile $folder/prometheus_*.deb | tar -x -C $folder/bin --strip-components=3 ./usr/bin/promtool
+    rm $folder/prometheus_*.deb
+  else
+    echo "peers: promtool is not installed, so the test of the alert rules is skipped"
+  fi
+}
+
 peers() {
   mkdir -p .peers
+  unpack_promtool
   kafka
   from_conda krb5kdc .venv/.krb5 krb5
   from_conda weed .venv/.seaweedfs seaweedfs=4.18

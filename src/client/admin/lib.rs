@@ -17,6 +17,7 @@
 //! | [`balance`] | plan and execute the moves that balance a cluster or drain a broker |
 //! | [`nodes`] | cordon a broker, remove its vote, unregister it |
 //! | [`cluster`] | brokers and log dirs |
+//! | [`health`] | what each broker can do now, and its problems |
 //! | [`replicas`] | the log end offset of each replica |
 //! | `soon` | offsets of many partitions, as far as their leaders answer soon |
 //! | [`transactions`] | list, describe and abort transactions |
@@ -34,6 +35,7 @@ mod consumer_groups;
 pub mod delegation_tokens;
 pub mod doctor;
 pub mod groups;
+pub mod health;
 pub mod nodes;
 pub mod over_time;
 pub mod quorum;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use strandline_admin::Admin;
 use strandline_admin::cluster::DescribedBroker;
 use strandline_admin::configs::Resource;
+use strandline_admin::health::ClusterHealth;
 use strandline_admin::quorum::{Quorum, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
@@ -17,6 +18,7 @@ use strandline_network::metadata::{PartitionView, TopicView};
 use super::Failure;
 use super::balance::{Balance, Drain};
 use super::connect::{self, Connect};
+use super::health;
 use super::output::{Output, counted};
 use super::table::Table;
 use super::voters::{AddVoter, RemoveVoter};
@@ -41,7 +43,7 @@ pub(super) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show the brokers, the controller, and partitions without a leader, under-replicated, at or under their min ISR
+    /// Show the brokers, their health, the controller, and partitions without a leader, under-replicated, at or under their min ISR
     Status {
         /// First wait until all brokers are active and all replicas are in sync
         #[arg(long)]
@@ -92,7 +94,11 @@ impl Cluster {
             }
             let mut output = Output::stdout();
             match &self.action {
-                Action::Status { wait: false } => Status::of(&admin).await?.write(&mut output, self.json)?,
+                Action::Status { wait: false } => {
+                    let health = admin.health().await?;
+                    health::require_current(&health, &mut output, self.json)?;
+                    Status::of(&admin, health).await?.write(&mut output, self.json)?;
+                }
                 Action::Status { wait: true } => Status::healthy(&admin).await?.write(&mut output, self.json)?,
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
@@ -122,6 +128,7 @@ struct Status {
     quorum: Quorum,
     partitions: Vec<Partition>,
     topics: usize,
+    health: ClusterHealth,
 }
 
 /// A partition, and its problems.
@@ -170,7 +177,9 @@ impl Partition {
 }
 
 impl Status {
-    async fn of(admin: &Admin) -> Result<Status, Failure> {
+    async fn of(admin: &Admin, health: ClusterHealth) -> Result<Status, Failure> {
+        let source = health.source(admin);
+        let admin = source.as_ref().unwrap_or(admin);
         let cluster = admin.describe_cluster().await?;
         let brokers = admin.describe_brokers().await?;
         let quorum = admin.describe_quorum().await?;
@@ -189,15 +198,18 @@ impl Status {
         let topics = topics.len();
         // The controller in the metadata for clients may be any broker.
         let controller = Some(quorum.leader).filter(|leader| *leader >= 0);
-        Ok(Status { id: cluster.id, controller, brokers, quorum, partitions, topics })
+        Ok(Status { id: cluster.id, controller, brokers, quorum, partitions, topics, health })
     }
 
     /// Waits until all brokers are active and all replicas are in sync, and prints what it waits for when that changes.
     async fn healthy(admin: &Admin) -> Result<Status, Failure> {
         let mut printed = String::new();
         loop {
-            let status = Status::of(admin).await?;
-            let fenced = status.brokers.iter().filter(|one| one.is_fenced);
+            let status = Status::of(admin, admin.health().await?).await?;
+            let outdated =
+                status.health.brokers.iter().filter(|one| one.facts().is_some_and(|facts| !facts.is_current));
+            let outdated: Vec<NodeId> = outdated.map(|one| one.id).collect();
+            let fenced = status.brokers.iter().filter(|one| one.is_fenced || outdated.contains(&one.broker.id));
             let mut awaited: Vec<String> = fenced.map(|one| format!("broker {}", one.broker.id)).collect();
             let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
             awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
@@ -232,9 +244,6 @@ impl Status {
         let quorum_columns = ["node", "part", "directory", "log_end_offset", "lag"];
         let partition_columns = ["topic", "partition", "leader", "replicas", "isr", "min_isr", "trouble"];
         if as_json {
-            let named = |columns: &[&str], rows: Vec<Vec<Value>>| -> Vec<Value> {
-                rows.into_iter().map(|row| columns.iter().map(|name| (*name).to_owned()).zip(row).collect()).collect()
-            };
             let counts = self
                 .counts()
                 .into_iter()
@@ -248,6 +257,8 @@ impl Status {
                 "brokers": named(&broker_columns, self.broker_rows()),
                 "quorum": named(&quorum_columns, self.quorum_rows()),
                 "troubles": named(&partition_columns, self.trouble_rows()),
+                "health": named(&health::COLUMNS, health::rows(&self.health)),
+                "problems": health::problems(&self.health),
             });
             writeln!(output, "{status}")?;
             return Ok(());
@@ -261,6 +272,7 @@ impl Status {
         let observers = counted(self.quorum.observers.len() as u64, "observer", "observers");
         writeln!(output, "\nQuorum of {voters} and {observers}, epoch {}", self.quorum.epoch)?;
         write_table(output, &quorum_columns, self.quorum_rows())?;
+        health::write(&self.health, output)?;
         let partitions = counted(self.partitions.len() as u64, "partition", "partitions");
         let topics = counted(self.topics as u64, "topic", "topics");
         let counts = self.counts().into_iter().filter(|(_, count)| *count > 0);
@@ -315,7 +327,12 @@ impl Status {
     }
 }
 
-fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<Value>>) -> Result<(), Failure> {
+/// Returns rows as JSON objects.
+pub(super) fn named(columns: &[&str], rows: Vec<Vec<Value>>) -> Vec<Value> {
+    rows.into_iter().map(|row| columns.iter().map(|name| (*name).to_owned()).zip(row).collect()).collect()
+}
+
+pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<Value>>) -> Result<(), Failure> {
     let mut table = Table::new(columns);
     rows.into_iter().for_each(|row| table.row(row));
     table.write(output, false)

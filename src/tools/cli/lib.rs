@@ -16,6 +16,7 @@ mod dump_log;
 mod escape;
 mod format;
 mod groups;
+mod health;
 mod init;
 mod load;
 mod os;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/metrics` | all metrics, as text for Prometheus |
 //! | `/healthz` | 200 as long as the process answers |
-//! | `/readyz` | 200 if the node takes part in its cluster, otherwise 503 with the reason |
+//! | `/readyz` | 200 if the node has no severe problem, otherwise 503; a line for each problem |
 //! | `/` | the [`console`](strandline_console), if clients need no authentication |
 //!
 //! The server begins before the node joins its cluster, so that
@@ -34,6 +34,7 @@ use strandline_console::http;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::samples::Sample;
 use strandline_metrics::text::{Format, encode};
+use strandline_protocol::messages::describe_cluster::HealthProblem;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_security::Security;
@@ -235,9 +236,13 @@ async fn metrics(State(broker): State<Served>, headers: HeaderMap) -> Response {
 
 async fn ready(State(broker): State<Served>) -> Response {
     let Some(broker) = broker.upgrade() else { return ending() };
-    match broker.readiness() {
-        Ok(()) => "ready\n".into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    let problems = broker.health().problems;
+    let line =
+        |problem: &HealthProblem| format!("{}{}\n", if problem.is_severe { "" } else { "warning: " }, problem.text);
+    let lines: String = problems.iter().map(line).collect();
+    match problems.iter().any(|problem| problem.is_severe) {
+        true => (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
+        false => format!("ready\n{lines}").into_response(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
+use strandline_admin::health;
 use strandline_common::ids::NodeId;
 use strandline_network::metadata::TopicView;
 
@@ -31,14 +32,30 @@ pub(super) struct Summary {
     out_of_sync: usize,
     /// Some of both.
     examples: Vec<String>,
+    /// How old the numbers above are in seconds, if no broker has current metadata.
+    outdated_seconds: Option<u64>,
+    /// What the nodes have found in their own health, the severe problems first.
+    problems: Vec<NodeProblem>,
     can_change: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeProblem {
+    node: NodeId,
+    cause: String,
+    is_severe: bool,
+    text: String,
 }
 
 /// Answers `GET /api/cluster`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summary>, Problem> {
     let admin = console.admin();
-    let topics = console.ask(admin.list_topics(true)).await?;
-    let view = admin.network().view();
+    let health = console.ask(admin.health()).await?;
+    let source = health.source(admin);
+    let source = source.as_ref().unwrap_or(admin);
+    let topics = console.ask(source.list_topics(true)).await?;
+    let view = source.network().view();
+    let problem = |health::Problem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
     let mut brokers: Vec<NodeId> = view.brokers.keys().copied().collect();
     brokers.sort_unstable();
     let mut summary = Summary {
@@ -57,6 +74,8 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
         leaderless: 0,
         out_of_sync: 0,
         examples: Vec::new(),
+        outdated_seconds: health.outdated_for().map(|age| age.as_secs()),
+        problems: health.problems().into_iter().map(problem).collect(),
         can_change: console.options.can_change,
     };
     topics.iter().for_each(|topic| summary.count(topic));

@@ -28,6 +28,7 @@ use super::facts::{
 use super::topics::similar;
 use crate::Admin;
 use crate::configs::Resource;
+use crate::health::ClusterHealth;
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
@@ -112,7 +113,30 @@ impl<'a> Examination<'a> {
             Ok(view) => view,
             Err(error) => return Facts { no_metadata: Some(error), ..facts },
         };
-        facts.brokers = self.brokers(&view, &facts.bootstrap).await;
+        let (brokers, health) = tokio::join!(self.brokers(&view, &facts.bootstrap), self.health());
+        (facts.brokers, facts.health) = (brokers, health);
+        if facts.health.outdated_for().is_some() {
+            return facts;
+        }
+        let Some(admin) = facts.health.source(&self.admin) else { return self.with_details(&view, facts).await };
+        let current = Examination { network: admin.network().clone(), admin, ..*self };
+        match current.limited("the metadata", current.network.refresh(MetadataScope::All, false)).await {
+            Ok(view) => current.with_details(&view, facts).await,
+            Err(error) => Facts { no_metadata: Some(error), ..facts },
+        }
+    }
+
+    /// Returns the health of the brokers, as far as they report it in time.
+    async fn health(&self) -> ClusterHealth {
+        tokio::select! {
+            // If the brokers do not answer, the other steps report that.
+            health = self.admin.health() => health.unwrap_or_default(),
+            () = self.wait(2 * LIMIT) => ClusterHealth::default(),
+        }
+    }
+
+    /// Adds the facts about the quorum, the topics and the group.
+    async fn with_details(&self, view: &ClusterView, mut facts: Facts) -> Facts {
         let group = async {
             match &self.question.group {
                 Some(id) => Some(self.group(id).await),
@@ -122,8 +146,8 @@ impl<'a> Examination<'a> {
         let (quorum, group) = tokio::join!(self.quorum(), group);
         (facts.quorum, facts.group) = (Some(quorum), group);
         // The committed offsets were requested before the ends of the partitions, and so cannot be beyond them.
-        facts.topics = self.topics(&view, facts.group.as_ref()).await;
-        self.add_offsets(&view, &mut facts).await;
+        facts.topics = self.topics(view, facts.group.as_ref()).await;
+        self.add_offsets(view, &mut facts).await;
         facts.transactions = self.transactions(&facts).await;
         self.look_again(&mut facts).await;
         facts.now = self.clock().now();

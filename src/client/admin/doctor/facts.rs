@@ -13,8 +13,9 @@ use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 
 use super::report::Report;
-use super::{addresses, groups, quorum, reader, topics, transactions};
+use super::{addresses, groups, nodes, quorum, reader, topics, transactions};
 use crate::groups::GroupDescription;
+use crate::health::ClusterHealth;
 use crate::quorum::Quorum;
 use crate::share_groups::Jobs;
 
@@ -31,6 +32,8 @@ pub(super) struct Facts {
     pub(super) brokers: Vec<(NodeId, Tried)>,
     /// Why no broker described the cluster.
     pub(super) no_metadata: Option<ClientError>,
+    /// What the brokers say about themselves.
+    pub(super) health: ClusterHealth,
     /// The state of the metadata quorum; `None` if it was not requested.
     pub(super) quorum: Option<Result<Observed>>,
     /// Whether the user has named the topics in question.
@@ -177,7 +180,7 @@ impl Facts {
     /// Returns the findings, the most severe first.
     pub(super) fn report(&self) -> Report {
         let mut report = Report::default();
-        if addresses::judge(self, &mut report) {
+        if addresses::judge(self, &mut report) && nodes::judge(self, &mut report) {
             quorum::judge(self, &mut report);
             topics::judge(self, &mut report);
             transactions::judge(self, &mut report);

@@ -70,7 +70,7 @@ fn describe(observed: &Observed, report: &mut Report) {
                 some(silent)
             ),
         );
-    } else if !silent.is_empty() {
+    } else if !silent.is_empty() && !report.has(Code::VoterSilent) {
         let text = format!("Voters of the metadata quorum are silent ({}): check these controllers.", some(silent));
         report.warning(Code::VoterSilent, text);
     }
@@ -89,7 +89,7 @@ fn clock(theirs: Timestamp, observed: &Observed, report: &mut Report) {
                 span(difference)
             ),
         );
-    } else {
+    } else if !report.has(Code::VoterSilent) && !report.has(Code::TwoVoters) {
         let voters = counted(observed.quorum.voters.len(), "voter");
         let text =
             format!("Controller {leader} leads the metadata quorum of {voters}, and its clock agrees with this host.");

@@ -63,6 +63,12 @@ codes! {
     NoMetadata "no-metadata" "A broker accepts the connection and does not describe the cluster."
     NoController "no-controller" "The metadata quorum has no leader, or no majority of its voters."
     VoterSilent "voter-silent" "A voter of the metadata quorum does not replicate its log."
+    TwoVoters "two-voters" "The metadata quorum has two voters, and so stops if either fails."
+    NodeOutdated "node-outdated" "A node is cut off from the quorum or lags behind it, and gives its clients old metadata."
+    NodeNotServing "node-not-serving" "A registered broker does not answer, is fenced, or has a disk that hangs."
+    DiskFull "disk-full" "The disk of a node is full, so the node takes no records."
+    StrayFolders "stray-folders" "A node keeps folders that belong to no partition."
+    Certificate "certificate" "A certificate of a node expires within 30 days, has expired, or cannot be used."
     ClockDiffers "clock-differs" "The controller's clock differs from the clock of this host."
     TopicMissing "topic-missing" "The topic does not exist."
     TopicDenied "topic-denied" "This user may not read the topic, or has no access to it at all."
@@ -121,6 +127,11 @@ impl Report {
     /// Returns whether there is no problem. Warnings are allowed.
     pub fn is_ok(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != Severity::Problem)
+    }
+
+    /// Returns whether there is a finding with this code.
+    pub(super) fn has(&self, code: Code) -> bool {
+        self.findings.iter().any(|finding| finding.code == code)
     }
 
     pub(super) fn problem(&mut self, code: Code, text: impl Into<String>) {

@@ -23,6 +23,7 @@ export function showBrokers(place, { signal }) {
   const state = h("div");
   const wrong = h("div");
   const clock = h("div");
+  const problems = h("div");
   let controlled = null;
   let brokers = [];
 
@@ -72,7 +73,7 @@ export function showBrokers(place, { signal }) {
     column("Rack", (broker) => broker.rack ?? "–", ""),
   ];
   const list = table({ label: "Brokers", id: (broker) => broker.id, columns: [...columns, column("", controls, "wide")] });
-  place.replaceChildren(wrong, state, h("div", { class: "scroll" }, list.element), clock);
+  place.replaceChildren(wrong, state, h("div", { class: "scroll" }, list.element), problems, clock);
 
   /** Shows the controls of the whole cluster. */
   function showCluster() {
@@ -102,6 +103,10 @@ export function showBrokers(place, { signal }) {
       show();
       brokers = await api("brokers", {}, { signal });
       show();
+      const cluster = await api("cluster", {}, { signal });
+      const line = ({ cause, is_severe: severe, text }) =>
+        h("p", null, h("span", { class: severe ? "state bad" : "state warn" }, cause), " ", text);
+      fill(problems, ...cluster.problems.map(line));
       report(state, null);
     } catch (error) {
       report(state, error);

@@ -58,16 +58,19 @@ function route() {
   if (isNew) scrollTo(0, 0);
 }
 
-/** Describes the health of the cluster in one line. */
+/** Describes the health of the cluster in one line. The page of the brokers has the texts of the nodes' problems. */
 function health(cluster) {
-  const { brokers, topics, partitions, leaderless, out_of_sync: late, examples } = cluster;
+  const { brokers, topics, partitions, leaderless, out_of_sync: late, examples, problems, outdated_seconds: age } = cluster;
   const counts = [counted(brokers.length, "broker"), counted(topics, "topic"), counted(partitions, "partition")];
   const wrong = [
     leaderless && `${counted(leaderless, "partition")} without a leader`,
     late && `${counted(late, "partition")} with replicas that are not in sync`,
+    ...problems.map(({ node, cause }) => `node ${node}: ${cause}`),
+    age !== null && `all of this page is ${age} s old`,
   ].filter(Boolean);
-  const title = examples.length ? `Such as ${examples.join(", ")}` : null;
-  const state = leaderless ? "bad" : late ? "warn" : "good";
+  const such = examples.length ? [`Such as ${examples.join(", ")}`] : [];
+  const title = [...such, ...problems.map(({ text }) => text)].join("\n") || null;
+  const state = leaderless || problems.some((problem) => problem.is_severe) ? "bad" : wrong.length ? "warn" : "good";
   const sentence = wrong.length ? wrong.join(", ") : "Healthy";
   return [h("span", { class: `state ${state}`, title }, sentence), h("span", { class: "counts" }, counts.join(", "))];
 }

@@ -1,0 +1,95 @@
+# Alert rules for Prometheus. Name this file in `rule_files`, and call the job that scrapes the nodes `strandline`.
+groups:
+  - name: strandline
+    rules:
+      - alert: NodeIsDown
+        expr: up{job="strandline"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is down, hangs or cannot be reached"
+      - alert: NodeIsNotReady
+        expr: strandline_node_problem{cause=~"no-quorum|metadata-behind|disk-full|disk-hangs|certificate-expired|not-serving"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is not ready: {{ $labels.cause }}"
+      - alert: NodeWarns
+        expr: strandline_node_problem{cause=~"voter-silent|two-voters|stray-folders|certificate-expires|certificate-unusable"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} warns: {{ $labels.cause }}"
+      - alert: NoActiveController
+        expr: sum(kafka_controller_kafkacontroller_activecontrollercount) != 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "no quorum of controllers: topics cannot be changed, and lost leaders are not replaced"
+      - alert: PartitionsAreOffline
+        expr: kafka_controller_kafkacontroller_offlinepartitionscount > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "partitions can be neither written nor read"
+      - alert: PartitionsAreBelowMinIsr
+        expr: kafka_server_replicamanager_underminisrpartitioncount > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "producers with acks=all get errors"
+      - alert: ReplicasAreOutOfSync
+        expr: kafka_server_replicamanager_underreplicatedpartitions > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a broker is gone or too slow"
+      - alert: DiskIsNearlyFull
+        expr: strandline_log_dir_usable_bytes / strandline_log_dir_total_bytes < 0.2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the disk is nearly full"
+      - alert: LogCannotBeCompacted
+        expr: kafka_log_logcleanermanager_uncleanable_partitions_count > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a compacted log is damaged and grows"
+      - alert: UncleanElection
+        expr: rate(kafka_controller_controllerstats_uncleanleaderelections_total[5m]) > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "acknowledged records may be lost"
+      - alert: GroupIsBehind
+        expr: kafka_consumergroup_lag_seconds > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a group is behind by more than five minutes"
+      - alert: UploadsFail
+        expr: rate(kafka_server_brokertopicmetrics_remotecopyerrors_total[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the object store is unreachable, or its keys have expired: the disks fill up"
+      - alert: TableIsBehind
+        expr: strandline_iceberg_table_lag_seconds > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "an Iceberg table gets no records: the log of the broker says why"

@@ -1,0 +1,35 @@
+//! Reports the problems that the nodes have found in their own health.
+
+use super::facts::Facts;
+use super::report::{Code, Report, span};
+use crate::health::{NO_ANSWER, Problem};
+
+/// Adds the findings about the nodes. Returns whether some broker has current metadata, from which the rest is judged.
+pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
+    let outdated_for = facts.health.outdated_for();
+    for Problem { node, cause, is_severe, text } in facts.health.problems() {
+        // The judgement of the addresses has that one.
+        if cause == NO_ANSWER && facts.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
+            continue;
+        }
+        let code = match cause.as_str() {
+            "no-quorum" if outdated_for.is_some() => Code::NoController,
+            "no-quorum" | "metadata-behind" => Code::NodeOutdated,
+            "voter-silent" => Code::VoterSilent,
+            "two-voters" => Code::TwoVoters,
+            "disk-full" => Code::DiskFull,
+            "stray-folders" => Code::StrayFolders,
+            cause if cause.starts_with("certificate-") => Code::Certificate,
+            _ => Code::NodeNotServing,
+        };
+        let mut letters = text.chars();
+        let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
+        let text = format!("{first}{}.", letters.as_str());
+        // Other brokers take over from one that is fenced, so clients do not notice it.
+        if is_severe && code != Code::NodeNotServing { report.problem(code, text) } else { report.warning(code, text) }
+    }
+    let Some(age) = outdated_for else { return true };
+    let age = span(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
+    report.not_checked("topics and groups", format!("the newest metadata of a broker that answers is {age} old"));
+    false
+}

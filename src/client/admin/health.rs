@@ -1,0 +1,165 @@
+//! The health of a cluster: each broker is asked for its own facts and problems, also if it is fenced.
+//!
+//! A broker without contact to the quorum describes the cluster as it once was. So a caller reads the rest through
+//! [`ClusterHealth::source`], and says so if no broker is current. Only Strandline's brokers report their health.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use strandline_common::ids::NodeId;
+use strandline_connection::{ClientError, Connection, Result};
+use strandline_network::Network;
+use strandline_network::config::NetworkConfig;
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+pub use strandline_protocol::messages::describe_cluster::NodeHealth;
+
+use super::{Admin, outcome};
+
+/// How long a broker may take to answer.
+const WITHIN: Duration = Duration::from_secs(3);
+/// The cause of a problem that the client finds itself: a broker does not report its health.
+pub const NO_ANSWER: &str = "no-answer";
+
+/// The health of all registered brokers.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterHealth {
+    /// The brokers, by id. There are none if the cluster does not report its health to this user.
+    pub brokers: Vec<BrokerHealth>,
+}
+
+/// The health of one broker.
+#[derive(Debug, Clone)]
+pub struct BrokerHealth {
+    /// Its id.
+    pub id: NodeId,
+    /// Its advertised host and port.
+    pub address: (String, u16),
+    /// Its answer; `None` from a release that reports no health.
+    pub answer: Result<Option<NodeHealth>>,
+}
+
+/// Something that is wrong with a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// The node.
+    pub node: NodeId,
+    /// A name that does not change between releases, such as `disk-full`.
+    pub cause: String,
+    /// Whether the node is not ready because of it. Otherwise it is a warning.
+    pub is_severe: bool,
+    /// What is wrong, and what to do.
+    pub text: String,
+}
+
+impl BrokerHealth {
+    /// Returns its facts, if it has reported them.
+    pub fn facts(&self) -> Option<&NodeHealth> {
+        self.answer.as_ref().ok()?.as_ref()
+    }
+}
+
+impl ClusterHealth {
+    /// Returns the problems of all brokers, the severe ones first.
+    pub fn problems(&self) -> Vec<Problem> {
+        let controller = self.controller();
+        let mut problems = Vec::new();
+        for BrokerHealth { id, address: (host, port), answer } in &self.brokers {
+            let reported = answer.iter().flatten().flat_map(|facts| &facts.problems);
+            problems.extend(reported.map(|problem| {
+                let text = match controller.filter(|_| *problem.cause == *"no-quorum") {
+                    Some(other) => {
+                        format!("{}. The node is cut off, because controller {other} has a majority", problem.text)
+                    }
+                    None => problem.text.to_string(),
+                };
+                Problem { node: *id, cause: problem.cause.to_string(), is_severe: problem.is_severe, text }
+            }));
+            problems.extend(answer.as_ref().err().map(|error| Problem {
+                node: *id,
+                cause: NO_ANSWER.to_owned(),
+                is_severe: false,
+                text: format!("broker {id} does not answer at {host}:{port} ({error}): start it, or check the network"),
+            }));
+        }
+        problems.sort_by_key(|problem| !problem.is_severe);
+        problems
+    }
+
+    /// Returns the active controller, according to a broker whose metadata is current.
+    pub fn controller(&self) -> Option<NodeId> {
+        self.all_facts().filter(|facts| facts.is_current).map(|facts| facts.controller_id).find(|id| *id >= 0)
+    }
+
+    /// Returns the age of the newest metadata that a broker has, if all brokers that answer have outdated metadata.
+    pub fn outdated_for(&self) -> Option<Duration> {
+        let has_current = self.brokers.iter().any(|broker| match &broker.answer {
+            Ok(facts) => facts.as_ref().is_none_or(|facts| facts.is_current),
+            Err(_) => false,
+        });
+        let youngest = self.all_facts().map(|facts| facts.metadata_age_ms.unsigned_abs()).min();
+        youngest.filter(|_| !has_current).map(Duration::from_millis)
+    }
+
+    /// Returns a client that asks a broker with current metadata, if `admin` might ask one without.
+    pub fn source(&self, admin: &Admin) -> Option<Admin> {
+        self.all_facts().find(|facts| !facts.is_current)?;
+        let current = self.brokers.iter().find(|broker| broker.facts().is_some_and(|facts| facts.is_current))?;
+        let config = NetworkConfig { bootstrap: vec![current.address.clone()], ..admin.network.config().clone() };
+        Some(Admin::with_network(Network::new(admin.network.connector().clone(), config), admin.timeout))
+    }
+
+    fn all_facts(&self) -> impl Iterator<Item = &NodeHealth> {
+        self.brokers.iter().filter_map(BrokerHealth::facts)
+    }
+}
+
+impl Admin {
+    /// Returns the health of all registered brokers. It waits only a few seconds for each but the first.
+    ///
+    /// # Errors
+    /// The errors of the request to the first broker.
+    pub async fn health(&self) -> Result<ClusterHealth> {
+        let include_fenced_brokers = match self.lists_fenced_brokers().await {
+            Err(ClientError::UnsupportedVersion { .. }) => return Ok(ClusterHealth::default()),
+            lists => lists?,
+        };
+        let request = DescribeClusterRequest { include_fenced_brokers, include_health: true, ..Default::default() };
+        let response = self.ask(&request).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
+        let Some(first) = response.health.first() else { return Ok(ClusterHealth::default()) };
+        let mut asking = Vec::new();
+        for broker in &response.brokers {
+            let (id, address) = (broker.broker_id, (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0)));
+            asking.push(async move {
+                let answer =
+                    if id == first.node_id { Ok(Some(first.clone())) } else { self.health_at(id, &address).await };
+                BrokerHealth { id, address, answer }
+            });
+        }
+        let mut brokers = join_all(asking).await;
+        brokers.sort_by_key(|broker| broker.id);
+        Ok(ClusterHealth { brokers })
+    }
+
+    async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {
+        let (connector, options) = (self.network.connector(), self.network.config().connections());
+        let asking = async {
+            // The metadata for clients lacks fenced brokers.
+            let connection = match self.network.view().brokers.contains_key(&id) {
+                true => self.network.connection(id).await?,
+                false => Connection::dial(connector, host, *port, options).await?,
+            };
+            let request = DescribeClusterRequest { include_health: true, ..Default::default() };
+            match connection.call(&request).await?.health.pop() {
+                Some(other) if other.node_id != id => {
+                    Err(ClientError::invalid(format!("that is node {}", other.node_id)))
+                }
+                facts => Ok(facts),
+            }
+        };
+        tokio::select! {
+            answer = asking => answer,
+            () = connector.clock.sleep(WITHIN) => Err(ClientError::timeout("the request for its health", WITHIN)),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The health of the nodes in `strandline cluster status`: a row of facts for each broker, and a line for each problem.
+
+use serde_json::{Value, json};
+use strandline_admin::health::{BrokerHealth, ClusterHealth, Problem};
+
+use super::Failure;
+use super::cluster::{named, write_table};
+use super::output::Output;
+
+/// A day, in milliseconds.
+const DAY: i64 = 86_400_000;
+
+/// The columns of the facts.
+pub(super) const COLUMNS: [&str; 7] =
+    ["node", "contact_age_ms", "metadata_age_ms", "metadata_lag", "free_bytes", "stray_folders", "certificate_days"];
+
+/// Returns the facts of each broker. Those of a broker that does not answer are null.
+pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
+    let row = |broker: &BrokerHealth| {
+        let facts = broker.facts();
+        let days = facts.and_then(|facts| facts.certificates.iter().map(|one| one.left_ms.div_euclid(DAY)).min());
+        vec![
+            json!(broker.id),
+            json!(facts.map(|facts| facts.contact_age_ms)),
+            json!(facts.map(|facts| facts.metadata_age_ms)),
+            json!(facts.map(|facts| facts.metadata_lag)),
+            json!(facts.map(|facts| facts.usable_bytes).filter(|bytes| *bytes >= 0)),
+            json!(facts.map(|facts| facts.stray_folders)),
+            json!(days),
+        ]
+    };
+    health.brokers.iter().map(row).collect()
+}
+
+/// Returns the problems as JSON objects.
+pub(super) fn problems(health: &ClusterHealth) -> Vec<Value> {
+    let object =
+        |one: Problem| json!({"node": one.node, "cause": one.cause, "severity": severity(&one), "text": one.text});
+    health.problems().into_iter().map(object).collect()
+}
+
+fn severity(problem: &Problem) -> &'static str {
+    if problem.is_severe { "problem" } else { "warning" }
+}
+
+/// Writes the facts and the problems as text, if the cluster reports them.
+pub(super) fn write(health: &ClusterHealth, output: &mut Output) -> Result<(), Failure> {
+    if health.brokers.is_empty() {
+        return Ok(());
+    }
+    writeln!(output, "\nHealth, as each broker reports it")?;
+    write_table(output, &COLUMNS, rows(health))?;
+    health.problems().iter().try_for_each(|problem| writeln!(output, "{}: {}", severity(problem), problem.text))
+}
+
+/// Writes only the health and fails, if no broker that answers has current metadata.
+pub(super) fn require_current(health: &ClusterHealth, output: &mut Output, as_json: bool) -> Result<(), Failure> {
+    let Some(age) = health.outdated_for() else { return Ok(()) };
+    match as_json {
+        true => writeln!(output, "{}", json!({"health": named(&COLUMNS, rows(health)), "problems": problems(health)}))?,
+        false => write(health, output)?,
+    }
+    output.flush()?;
+    let sentence = format!(
+        "the state of the partitions is unknown, because the newest metadata of a broker that answers is {} s old",
+        age.as_secs()
+    );
+    Err(Failure::Sentence(sentence))
+}
