@@ -1,7 +1,8 @@
 """The reference deployment: each procedure of the operating pages runs from the page's own commands, under traffic.
 
-It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. Only ports and the
-host name differ from the pages. The name is one that certificates have without its address, as real host names are.
+It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. The hosts of the
+pages are the folders of the nodes on this machine, so nothing runs `ssh` or `scp`. Their name is one that certificates
+have without its address, as real host names are.
 """
 
 import os
@@ -51,6 +52,18 @@ def commands(heading: str) -> list[str]:
     return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))
 
 
+def on_this_machine(line: str) -> list[str]:
+    """Return the commands that do here what a command does on one of the hosts."""
+    remote = re.match(r"ssh kafka-(\d) (.*)", line)
+    if remote is None:
+        return [line.replace("--add kafka-4", "--add localhost --port 9092")]
+    home = f"secure/node-{remote[1]}"
+    stop, start = f"kill $(cat {home}/data/.lock)", f"strandline serve {home}/server.properties"
+    service = {"stop": [stop], "start": [start], "restart": [stop, start]}
+    verb = re.match(r"systemctl (\w+) strandline", remote[2])
+    return service[verb[1]] if verb else [remote[2].replace("/srv/kafka", home)]
+
+
 class Operator:
     """Types commands, and waits for what a person at the terminals would wait for."""
 
@@ -61,7 +74,8 @@ class Operator:
         self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
-        self.functions = ""
+        # The nodes read their files where `init` writes them, so a copy only needs its source.
+        self.functions = 'scp() { [ -e "$1" ] || [ -e "$2" ]; }\n'
 
     @staticmethod
     def ports_in_a_row(count: int) -> list[int]:
@@ -78,7 +92,7 @@ class Operator:
 
     def run(self, *lines: str) -> None:
         """Run commands in their order. A node that is started keeps running."""
-        for line in lines:
+        for line in (local for line in lines for local in on_this_machine(line)):
             command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line)
             command = command.replace("localhost", self.host)
             if command.startswith("strandline serve"):
@@ -197,8 +211,31 @@ def tabled(operator: Operator) -> list[int]:
     return sorted(row["n"] for row in rows)
 
 
+def until_all_present_their_certificates(operator: Operator) -> None:
+    def presents(node: int) -> bool:
+        presented = ssl.get_server_certificate((HOST, operator.ports[9090 + 2 * node]))
+        return presented.strip() in (operator.folder / f"secure/node-{node}/keystore.pem").read_text()
+
+    until("the nodes have their new certificates", lambda: all(presents(node) for node in (1, 2, 3)))
+
+
+def test_a_new_ca_keeps_all_acknowledged_records(operator: Operator) -> None:
+    acknowledged: list[int] = []
+    steps, old = commands("Change to a new CA"), (operator.folder / "secure/ca.pem").read_text()
+    # Each block has a new client, with the properties of that time.
+    for first in range(0, len(steps), 2):
+        with traffic(operator, acknowledged):
+            operator.run(*steps[first : first + 2])
+            until_all_present_their_certificates(operator)
+    with traffic(operator, acknowledged):
+        operator.run(*restart_of(2))
+    assert stored(operator) == acknowledged
+    assert old.strip() not in (operator.folder / "secure/ca.pem").read_text()
+    operator.run("openssl verify -x509_strict -CAfile secure/ca.pem secure/node-1/keystore.pem")
+
+
 def restart_of(node: int) -> list[str]:
-    return [line.replace("node-1", f"node-{node}") for line in commands("Rolling restarts")]
+    return [line.replace("kafka-1", f"kafka-{node}") for line in commands("Rolling restarts")]
 
 
 @pytest.mark.parametrize("operator", ["released"], indirect=True)
@@ -226,10 +263,10 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
         until("records are only in the store", lambda: " 0\n" not in operator.output(LOCAL_STARTS))
     follow(*commands("Replace a disk"))
     follow(*commands("Add and remove brokers"))
+    operator.run("strandline topics create old-logs $admin")
+    follow(*commands("Free a full disk"))
     follow(*commands("Replace a certificate"))
-    new = ssl.PEM_cert_to_DER_cert((operator.folder / "certificate.pem").read_text())
-    address = (HOST, operator.ports[9094])
-    until("node 2 has it", lambda: ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(address)) == new)
+    until_all_present_their_certificates(operator)
     follow(*restart_of(2))
     until("the table has all records", lambda: tabled(operator) == acknowledged)
     before = set(acknowledged)
