@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-import time
 import warnings
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from strandline._arguments import ArgumentError, convert
+from strandline._clock import monotonic
 from strandline._optional import needs
 from strandline._scans import preview
 from strandline._strandline import NativeSearch
@@ -147,12 +147,12 @@ def _reporter(progress: Progress | None) -> Iterator[Callable[[int, int], object
 
             yield move
     elif progress is None and ("ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())):
-        due, line = time.monotonic() + _QUIET, ""
+        due, line = monotonic() + _QUIET, ""
 
         def show(done: int, total: int) -> None:
             nonlocal due, line
-            if time.monotonic() >= due:
-                due, line = time.monotonic() + _UPDATE, f"searched {done:,} of {total:,} offsets"
+            if monotonic() >= due:
+                due, line = monotonic() + _UPDATE, f"searched {done:,} of {total:,} offsets"
                 print(f"\r{line}", end="", file=sys.stderr, flush=True)
 
         try:

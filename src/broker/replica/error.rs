@@ -38,6 +38,9 @@ pub enum WriteError {
         /// The source's leader epoch of the last batch; -1 if it is not known.
         source_epoch: LeaderEpoch,
     },
+    /// The disk of this broker, or of a replica that acks=all needs, has no room.
+    #[error("the disk of {0} is full: delete topics or records, or enlarge it")]
+    DiskFull(String),
     /// The log rejected the batch.
     #[error(transparent)]
     Log(#[from] AppendError),
@@ -51,6 +54,7 @@ impl WriteError {
             WriteError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
             WriteError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
             WriteError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
+            WriteError::DiskFull(_) => return ErrorCode::KAFKA_STORAGE_ERROR,
             WriteError::Log(error) => error,
         };
         match error {
@@ -141,7 +145,7 @@ pub enum FollowError {
     /// The batches are damaged, or do not follow the follower's log. They must be fetched again.
     #[error("could not append the leader's batches: {0}")]
     Refused(AppendError),
-    /// The disk failed. The partition is not followed until the next leader epoch.
+    /// The disk failed. Unless it is only full, the partition is not followed until the next leader epoch.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

@@ -61,6 +61,9 @@ impl Partition {
             let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());
             return Err(WriteError::OtherEnd { end, source_epoch });
         }
+        if !records.is_empty() {
+            self.check_room(Origin::Client, true)?;
+        }
         if leadership.in_sync() < leadership.needed() {
             return Err(WriteError::NotEnoughReplicas { in_sync: leadership.in_sync(), needed: leadership.needed() });
         }

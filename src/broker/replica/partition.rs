@@ -249,7 +249,7 @@ impl Partition {
 
     /// Returns a function that checks whether a broker may join the ISR.
     pub(super) fn eligible(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
-        |node, epoch| self.shared_state.is_eligible(node, epoch)
+        |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
     }
 
     /// Requests to remove followers that fell behind from the ISR.
@@ -389,6 +389,7 @@ impl Partition {
         if inner.log.config().mirror_of.is_some() {
             return self.refuse_as_mirror(&inner.log, admission).map(|skipped| (skipped, None));
         }
+        self.check_room(admission.origin, all)?;
         if all && leadership.in_sync() < leadership.needed() {
             let (in_sync, needed) = (leadership.in_sync(), leadership.needed());
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });

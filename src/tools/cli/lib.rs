@@ -17,6 +17,7 @@ mod escape;
 mod find;
 mod format;
 mod groups;
+mod health;
 mod init;
 mod load;
 mod mirror;

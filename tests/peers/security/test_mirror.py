@@ -34,7 +34,8 @@ def test_a_java_group_moves_without_a_skipped_or_repeated_record(
         expected = []
         with (
             sl.connect(secure_kafka.at("SASL_SSL"), config=login) as source,
-            old.producer(transactional_id=TOPIC) as shop,new.mirror(source, topics=TOPIC).start() as live
+            old.producer(transactional_id=TOPIC) as shop,
+            new.mirror(source, topics=TOPIC).start() as live,
         ):
             for number in range(15):
                 with shop.transaction() as transaction:
