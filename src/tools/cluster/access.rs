@@ -110,7 +110,7 @@ impl Access {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
-            let (certificate, key) = ca.certify(user, names_of(""))?;
+            let (certificate, key) = ca.certify(user, names_of(""), None)?;
             self.certificates.push((user.to_owned(), certificate, Secret::new(key)));
         }
         Ok(())
