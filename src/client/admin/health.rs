@@ -5,18 +5,20 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connection, Result};
 use strandline_network::Network;
 use strandline_network::config::NetworkConfig;
-use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 pub use strandline_protocol::messages::describe_cluster::NodeHealth;
+use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 
 use super::{Admin, outcome};
 
 /// How long a broker may take to answer.
 const WITHIN: Duration = Duration::from_secs(3);
+/// How long the first broker may take before all others are asked.
+const BEFORE_OTHERS: Duration = Duration::from_millis(500);
 /// The cause of a problem that the client finds itself: a broker does not report its health.
 pub const NO_ANSWER: &str = "no-answer";
 
@@ -100,10 +102,14 @@ impl ClusterHealth {
         youngest.filter(|_| !has_current).map(Duration::from_millis)
     }
 
-    /// Returns a client that asks a broker with current metadata, if `admin` might ask one without.
+    /// Returns a client that asks the broker with the newest metadata, if `admin` might ask one that is outdated or hangs.
     pub fn source(&self, admin: &Admin) -> Option<Admin> {
-        self.all_facts().find(|facts| !facts.is_current)?;
-        let current = self.brokers.iter().find(|broker| broker.facts().is_some_and(|facts| facts.is_current))?;
+        self.brokers.iter().find(|broker| match &broker.answer {
+            Ok(facts) => facts.as_ref().is_some_and(|facts| !facts.is_current),
+            Err(error) => matches!(error, ClientError::Timeout { .. }),
+        })?;
+        let ages = self.brokers.iter().filter_map(|broker| Some((broker.facts()?.metadata_age_ms, broker)));
+        let (_, current) = ages.min_by_key(|(age, _)| *age)?;
         let config = NetworkConfig { bootstrap: vec![current.address.clone()], ..admin.network.config().clone() };
         Some(Admin::with_network(Network::new(admin.network.connector().clone(), config), admin.timeout))
     }
@@ -119,12 +125,11 @@ impl Admin {
     /// # Errors
     /// The errors of the request to the first broker.
     pub async fn health(&self) -> Result<ClusterHealth> {
-        let include_fenced_brokers = match self.lists_fenced_brokers().await {
-            Err(ClientError::UnsupportedVersion { .. }) => return Ok(ClusterHealth::default()),
-            lists => lists?,
+        let response = tokio::select! {
+            response = self.health_of_any() => response?,
+            Some(response) = self.health_of_fastest() => Some(response),
         };
-        let request = DescribeClusterRequest { include_fenced_brokers, include_health: true, ..Default::default() };
-        let response = self.ask(&request).await?;
+        let Some(response) = response else { return Ok(ClusterHealth::default()) };
         outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
         let Some(first) = response.health.first() else { return Ok(ClusterHealth::default()) };
         let mut asking = Vec::new();
@@ -139,6 +144,29 @@ impl Admin {
         let mut brokers = join_all(asking).await;
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterHealth { brokers })
+    }
+
+    /// Asks the broker that this client prefers. Returns `None` if that lacks the request.
+    async fn health_of_any(&self) -> Result<Option<DescribeClusterResponse>> {
+        let include_fenced_brokers = match self.lists_fenced_brokers().await {
+            Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
+            lists => lists?,
+        };
+        let request = DescribeClusterRequest { include_fenced_brokers, include_health: true, ..Default::default() };
+        self.ask(&request).await.map(Some)
+    }
+
+    /// Asks all known brokers after a while, because the preferred one may hang with its connection open.
+    async fn health_of_fastest(&self) -> Option<DescribeClusterResponse> {
+        self.network.connector().clock.sleep(BEFORE_OTHERS).await;
+        let request =
+            &DescribeClusterRequest { include_fenced_brokers: true, include_health: true, ..Default::default() };
+        let ask = |id: NodeId| Box::pin(async move { self.network.connection(id).await?.call(request).await });
+        let asking: Vec<_> = self.network.view().brokers.keys().copied().map(ask).collect();
+        if asking.is_empty() {
+            return None;
+        }
+        select_ok(asking).await.ok().map(|(response, _)| response)
     }
 
     async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {

@@ -44,7 +44,9 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
 
     faults = {**partitions.faults(network, dice), "full disk": full}
     data_dirs = {number: disk.at / "data" for number, disk in disks.items()}
-    with chaos.running(tmp_path, kind, places=network.places, data_dirs=data_dirs) as nodes:
+    # The default would shrink with the disk, which is how these disks are filled.
+    reserve = {"log.dir.reserve.bytes": str(64 << 20)}
+    with chaos.running(tmp_path, kind, reserve, places=network.places, data_dirs=data_dirs) as nodes:
         chaos.create(nodes)
         with traffic(nodes, tmp_path, dice) as going:
             chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice)

@@ -20,11 +20,17 @@ import pytest
 import strandline as sl
 from support import ROOT
 from support.apart import Disk, Network, apart
-from support.brokers import Missing, read_line, strandline_binary, tail
+from support.brokers import Missing, properties, read_line, strandline_binary, tail
 from support.waiting import until
 
 IDS = (1, 2, 3)
-SETTINGS = "broker.session.timeout.ms=4000\nbroker.heartbeat.interval.ms=500\noffsets.topic.num.partitions=3\n"
+SETTINGS = {
+    "broker.session.timeout.ms": "4000",
+    "broker.heartbeat.interval.ms": "500",
+    "offsets.topic.num.partitions": "3",
+    # The default would shrink with the disk, which is how these disks are filled.
+    "log.dir.reserve.bytes": str(8 << 20),
+}
 
 
 def get(host: str, port: int, path: str) -> tuple[int, str]:
@@ -53,7 +59,7 @@ class Site:
             self.disks[node] = Disk(home / "data")
             shutil.copytree(home / "formatted", home / "data", dirs_exist_ok=True)
             with (home / "server.properties").open("a") as settings:
-                settings.write(SETTINGS)
+                settings.write(properties(SETTINGS))
 
     def run(self, *arguments: str) -> str:
         command = [str(strandline_binary()), *arguments]
@@ -149,10 +155,12 @@ def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> N
         elif fault == "voter":
             site.kill(one)
             site.until_all_name(controller, "voter-silent", 200, f"no answer from voter {one}")
+            assert f'strandline_quorum_voter_silence_seconds{{voter="{one}"}}' in site.ask(controller, "/metrics")[1]
             site.start(one)
         else:
             site.run("init", str(site.folder), "--renew", "--days", "2")
             site.until_all_name(one, "certificate-expires", 200, "expires in")
+            assert "strandline_certificate_expiry_days{" in site.ask(one, "/metrics")[1]
             site.run("init", str(site.folder), "--renew")
         site.until_healthy()
 
@@ -164,13 +172,13 @@ def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
         for topic in ("big", "small"):
             client.create_topic(topic, replication_factor=3, min_insync_replicas=2)
         with client.producer() as producer:
-            for delivery in [producer.send("big", os.urandom(500_000)) for _ in range(16)]:
+            for delivery in [producer.send("big", os.urandom(500_000)) for _ in range(24)]:
                 delivery.result()
             producer.send("small", "0").result()
             leader = client.topic("small").describe().partitions[0].leader
             with site.disks[leader].full(0):
+                until("another one leads", lambda: client.topic("small").describe().partitions[0].leader != leader)
                 producer.send("small", "1").result()
-                assert client.topic("small").describe().partitions[0].leader != leader
                 site.kill(leader)
                 site.start(leader)
         site.until_healthy()

@@ -92,7 +92,7 @@ class Operator:
 
     def run(self, *lines: str) -> None:
         """Run commands in their order. A node that is started keeps running."""
-        for line in (local for line in lines for local in on_this_machine(line)):
+        for line in (local for remote in lines for local in on_this_machine(remote)):
             command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line)
             command = command.replace("localhost", self.host)
             if command.startswith("strandline serve"):
