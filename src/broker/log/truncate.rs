@@ -63,7 +63,8 @@ impl Log {
     /// Copies the batches before `offset` of the segment that will be the last one. Returns the new file and its length.
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
         let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
-        let (fs, beside) = (self.handles.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
+        let (fs, beside) =
+            (self.handles.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
         let copy = || {
             let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
             let (bytes, file) = (old.slice(0, keep)?, fs.open(&beside, OpenMode::Fresh)?);

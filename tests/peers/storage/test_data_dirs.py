@@ -156,6 +156,7 @@ def test_our_broker_opens_a_data_dir_of_kafka(end: str, kept: Kept, tmp_path: Pa
         pytest.fail(difference(before, after, "Apache Kafka", "strandline on its files"), pytrace=False)
 
 
+@pytest.mark.peer
 def test_kafka_starts_again_on_a_data_dir_that_our_broker_has_served(tmp_path: Path) -> None:
     def add(broker: Broker, value: str) -> list[bytes | None]:
         try:
