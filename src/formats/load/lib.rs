@@ -11,8 +11,8 @@
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
 //!
 //! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
-//! its last line is reported before the first record is sent. Ambiguous values are not guessed: they stay text, or an
-//! option decides.
+//! its last line is reported before the first record is sent. The types of columns are inferred from their values, and
+//! `odd_rows` tells rows of units or totals from records by their look. Both can be wrong.
 
 mod cells;
 pub mod csv;
