@@ -51,7 +51,7 @@ def small() -> Iterator[Figures]:
 def large(size: int) -> Iterator[Figures]:
     """Yield the time and MB to fork a cluster with `size` bytes, and the longest wait of a producer."""
     with sl.Cluster() as cluster:
-        cluster.create_topic("log", partitions=10)
+        cluster.create_topic("log", num_partitions=10)
         value = os.urandom(100_000)
         with cluster.producer(linger_ms=0) as producer:
             for _ in range(size // len(value)):

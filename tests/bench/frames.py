@@ -63,7 +63,7 @@ def measure(cluster: sl.Cluster, folder: Path, name: str, frame: pl.DataFrame, t
         with cluster.producer() as producer:
             assert producer.send_table(topic, frame).rows == frame.height
 
-    topic = cluster.create_topic(name, partitions=4)
+    topic = cluster.create_topic(name, num_partitions=4)
     send(name)
     assert topic.to_polars(value="json")[two[1]].sum() == frame[two[1]].sum()
     yield row(

@@ -49,7 +49,7 @@ def child(bootstrap: str) -> None:
         operations: dict[str, Callable[[], object]] = {
             "send of 100 bytes": partial(send, "bytes", bytes(100)),
             "send of a dict": partial(send, "dicts", ORDER),
-            "JSON row to Arrow": lambda: client.topic("dicts").scan(value="json", limit=RECORDS).to_pyarrow(),
+            "JSON row to Arrow": lambda: client.topic("dicts").scan(value_format="json", limit=RECORDS).to_pyarrow(),
         }
         print(cluster.bootstrap_servers, flush=True)
         for line in sys.stdin:

@@ -87,7 +87,7 @@ def fill(bootstrap: str, _job: str, topic: str, count: int) -> None:
     import strandline as sl
 
     with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
-        client.create_topic(topic, partitions=4)
+        client.create_topic(topic, num_partitions=4)
         for first in range(0, count, 1_000_000):
             number = pl.int_range(first, min(count, first + 1_000_000))
             events = pl.select(
@@ -127,7 +127,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool) -> None:
 
     with sl.Cluster() as cluster:
         bootstrap = cluster.bootstrap_servers
-        cluster.create_topic("users", partitions=4)
+        cluster.create_topic("users", num_partitions=4)
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)

@@ -81,7 +81,7 @@ def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
     import strandline as sl
 
     with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
-        client.create_topic(f"rows-{count}", partitions=4)
+        client.create_topic(f"rows-{count}", num_partitions=4)
         for first in range(0, count, 1_000_000):
             i = pl.int_range(first, min(count, first + 1_000_000))
             at, name = pl.from_epoch(1_700_000_000 + i), pl.format("u{}", i % 1000)

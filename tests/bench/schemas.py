@@ -153,13 +153,13 @@ def main(count: int = 1_000_000, runs: int = RUNS) -> Iterator[Figures]:
         readers = deserializers(registry)
         for kind, serialize in writers.items():
             values = pl.DataFrame({"value": [serialize(row) for row in some]}, schema={"value": pl.Binary})
-            cluster.create_topic(kind, partitions=1)
+            cluster.create_topic(kind, num_partitions=1)
             with cluster.producer() as producer:
                 producer.send_table(kind, pl.concat([values] * (count // len(some))), value="value")
-            scan = cluster.topic(kind).scan(value="schema", columns=list(KINDS))
+            scan = cluster.topic(kind).scan(value_format="schema", columns=list(KINDS))
             frame = scan.to_polars()
             assert frame.height == count
-            two = cluster.topic(kind).scan(value="schema", columns=["id", "city"])
+            two = cluster.topic(kind).scan(value_format="schema", columns=["id", "city"])
             # The loop is so slow that a part of the records is enough.
             part = count // 25
             read = partial(loop, cluster.bootstrap_servers, kind, readers[kind], part)

@@ -51,7 +51,7 @@ def payload(count: int, size: int) -> pa.Table:
 
 def load(client: sl.Client | sl.Cluster, topic: str, table: pa.Table, config: dict[str, Any] = PRODUCER) -> None:
     """Fill a topic of one partition with the values of a table."""
-    client.create_topic(topic, partitions=1)
+    client.create_topic(topic, num_partitions=1)
     with client.producer(config) as producer:
         sent = producer.send_table(topic, table, value="value")
     assert sent.rows == table.num_rows, sent
@@ -155,7 +155,7 @@ def send(client: str, count: int, size: int) -> Iterator[Figures]:
         if client == "confluent":
             values = [bytes([n]) * size for n in range(256)]
             while True:
-                topic = cluster.create_topic(f"sent-{uuid.uuid4().hex}", partitions=1)
+                topic = cluster.create_topic(f"sent-{uuid.uuid4().hex}", num_partitions=1)
                 seconds, _ = confluents(cluster.bootstrap_servers, topic.name, values, count)
                 yield {"send": count / seconds / 1e6}
         table = payload(count, size)
@@ -198,7 +198,7 @@ def typed_json(count: int) -> Iterator[Figures]:
     table = pa.table({"value": pa.array(values * (count // 1000), pa.large_string())})
     with sl.Cluster() as cluster:
         load(cluster, "json", table)
-        scan = cluster.topic("json").scan(value="json", schema=pa.schema(fields.items()))
+        scan = cluster.topic("json").scan(value_format="json", schema=pa.schema(fields.items()))
         while True:
             before = resource.getrusage(resource.RUSAGE_SELF)
             rows = scan.to_pyarrow().num_rows

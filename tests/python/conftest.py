@@ -69,7 +69,7 @@ def new_topic(cluster: sl.Cluster) -> Callable[..., sl.Topic]:
     numbers = itertools.count()
 
     def make(partitions: int = 1, **configs: object) -> sl.Topic:
-        return cluster.create_topic(f"topic-{next(_ALL)}-{next(numbers)}", partitions=partitions, **configs)
+        return cluster.create_topic(f"topic-{next(_ALL)}-{next(numbers)}", num_partitions=partitions, **configs)
 
     return make
 

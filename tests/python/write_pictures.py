@@ -64,7 +64,7 @@ def main() -> None:
     listen = sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:0"
     with sl.Cluster(brokers=3) as cluster, cluster.console(listen, allow_changes=True) as console:
         for name, partitions in (("airports", 1), ("delays", 6), ("flights", 6), ("weather", 3)):
-            cluster.create_topic(name, partitions=partitions, replication_factor=3, retention_ms=-1)
+            cluster.create_topic(name, num_partitions=partitions, replication_factor=3, retention_ms=-1)
         send(cluster, "flights", rest, FLIGHTS)
         page = Page(browser, console.url)
         follow(page, cluster, rest)

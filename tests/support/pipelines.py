@@ -44,7 +44,7 @@ def written(cluster: sl.Cluster, topic: str = "out", column: str = "ts") -> list
     """Return a column of the committed rows of a topic; an empty list if the topic does not exist."""
     if topic not in cluster.admin().list_topics():
         return []
-    return [row[column] for row in cluster.topic(topic).scan(value="json").to_pyarrow().to_pylist()]
+    return [row[column] for row in cluster.topic(topic).scan(value_format="json").to_pyarrow().to_pylist()]
 
 
 def run(cluster: sl.Cluster, query: Any = copy, **options: Any) -> list[Any]:

@@ -159,7 +159,7 @@ class World:
     def create(self, life: Life, name: str) -> None:
         life.topics[name] = Topic()
         config = {**CONFIGS[name], "max.message.bytes": Topic.max_message_bytes}
-        life.cluster.create_topic(name, partitions=PARTITIONS[name], config=config)
+        life.cluster.create_topic(name, num_partitions=PARTITIONS[name], config=config)
 
     def content(self, life: Life, name: str) -> tuple[bytes, bytes]:
         """Return the key and the value of a new record. No two records have the same value."""
@@ -253,7 +253,7 @@ class World:
             consumed = sorted(Record(it.partition, it.offset, it.timestamp, it.key, it.value) for it in consumer)
         self.check_records(name, consumed, life.topics[name])
         expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
-        assert {tuple(key): at.offset for key, at in cluster.admin().list_offsets("readers").items()} == expected
+        assert {tuple(key): at.offset for key, at in cluster.admin().committed_offsets("readers").items()} == expected
         jobs = life.topics["jobs"]
         if jobs.finished and (count := jobs.finished[-1][1]) and jobs.is_listed:
             start = cluster.group("workers").jobs()["jobs", 0].start

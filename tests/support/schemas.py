@@ -110,7 +110,7 @@ class Subject:
 
     def scan(self, value: str = "schema", **options: Any) -> sl.Scan:
         """Return a scan of the topic."""
-        return self.cluster.topic(self.topic).scan(value=value, **options)
+        return self.cluster.topic(self.topic).scan(value_format=value, **options)
 
     def rows(self, value: str = "schema", **options: Any) -> list[dict[str, Any]]:
         """Return the columns of the values."""

@@ -31,7 +31,7 @@ def send(client: sl.Cluster | sl.Client, topic: str, *values: str, key: str | No
 
 def values(client: sl.Cluster | sl.Client, topic: str) -> list[str]:
     """Return the values of a topic, which a scan and a consumer must agree on."""
-    scanned = client.topic(topic).scan(value="utf8").to_pyarrow()["value"].to_pylist()
+    scanned = client.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist()
     with client.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         assert [message.value.decode() for message in consumer] == scanned
     return scanned

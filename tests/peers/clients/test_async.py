@@ -30,7 +30,7 @@ def test_concurrent_sends_keep_their_order(bootstrap: str) -> Transcript:
         found = {}
         async with sl.connect(bootstrap) as client, client.async_admin() as admin:
             for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
-                topic = (await admin.create_topic(f"async-{loop}-{codec}", partitions=2)).name
+                topic = (await admin.create_topic(f"async-{loop}-{codec}", num_partitions=2)).name
                 async with client.async_producer(compression_type=codec, linger_ms=5) as producer:
                     sends = [
                         producer.send(topic, f"value {n}" * 20, key=str(n), partition=n % 2, headers={"h": b"%d" % n})
@@ -64,7 +64,7 @@ def test_a_group_shares_commits_and_leaves(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         topic, group, events = f"async-group-{loop}", f"async-group-{loop}", []
         async with sl.connect(bootstrap) as client, client.async_admin() as admin:
-            await admin.create_topic(topic, partitions=4)
+            await admin.create_topic(topic, num_partitions=4)
             async with client.async_producer() as producer:
                 await asyncio.gather(*[producer.send(topic, str(n), partition=n % 4) for n in range(40)])
             options = {"group_id": group, "auto_offset_reset": "earliest", "enable_auto_commit": False}
@@ -92,7 +92,7 @@ def test_a_group_shares_commits_and_leaves(bootstrap: str) -> Transcript:
                     [described] = await admin.describe_groups([group])
                     shares = sorted(len(member.assignment) for member in described.members)
                 refused = await outcome(admin.delete_groups([group]))
-            committed = {p.partition: known.offset for p, known in (await admin.list_offsets(group)).items()}
+            committed = {p.partition: known.offset for p, known in (await admin.committed_offsets(group)).items()}
             await admin.delete_groups([group])
             return [events[:2], shares, refused, committed, sorted(int(m.value or b"") for m in seen)]
 

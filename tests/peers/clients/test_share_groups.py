@@ -20,7 +20,7 @@ def begin(bootstrap: str, name: str, count: int = 6) -> str:
     create(bootstrap, name)
     fill(bootstrap, name, count)
     with sl.connect(bootstrap) as client:
-        client.admin().alter_configs(group=name, set={"share.auto.offset.reset": "earliest"})
+        client.admin().alter_configs(group_id=name, set={"share.auto.offset.reset": "earliest"})
     until_applied(bootstrap)
     return name
 

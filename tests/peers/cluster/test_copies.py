@@ -60,7 +60,7 @@ def dying(broker: sl.Broker, after: float) -> Iterator[None]:
 
 def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
     """Compare a copy with what was acknowledged before it was made, and with how many records were sent after it."""
-    rows = copy.topic(LOAD).scan(value="utf8", columns=["partition", "offset", "value"]).to_pyarrow().to_pylist()
+    rows = copy.topic(LOAD).scan(value_format="utf8", columns=["partition", "offset", "value"]).to_pyarrow().to_pylist()
     found = {(row["partition"], int(row["value"].split()[0])): row["offset"] for row in rows}
     assert len(found) == len(rows), "a record is there twice"
     assert max((number for _, number in found), default=0) < sent
@@ -71,11 +71,11 @@ def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
             assert known is not None, f"record {number} of partition {partition} is missing"
             assert offset in (None, known), number
     # The offsets were committed in the transactions of the records, so both are there or neither.
-    values = copy.topic(COPY).scan(value="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
+    values = copy.topic(COPY).scan(value_format="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
     copied: dict[int, list[int]] = {partition: [] for partition in range(PARTITIONS)}
     for _, partition, offset in map(str.split, values):
         copied[int(partition)].append(int(offset))
-    committed = {at.partition: known.offset for at, known in copy.admin().list_offsets("copies").items()}
+    committed = {at.partition: known.offset for at, known in copy.admin().committed_offsets("copies").items()}
     for partition, offsets in copied.items():
         before_end = [row["offset"] for row in rows if row["partition"] == partition]
         expected = [offset for offset in before_end if offset < committed.get(partition, 0)]
@@ -85,7 +85,7 @@ def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
 def test_copies_are_whole_while_a_broker_dies(tmp_path: Path) -> None:
     dice = random.Random(chaos.SEED)
     with sl.Cluster(brokers=3, isolation="process", config=SETTINGS) as cluster:
-        cluster.create_topic(LOAD, partitions=PARTITIONS, replication_factor=3)
+        cluster.create_topic(LOAD, num_partitions=PARTITIONS, replication_factor=3)
         writer = Writer(cluster.bootstrap_servers, dice)
         copier = Copier(cluster.bootstrap_servers, [LOAD], random.Random(chaos.SEED))
 

@@ -199,7 +199,7 @@ def traffic(operator: Operator, acknowledged: list[int]) -> Iterator[None]:
 
 def stored(operator: Operator) -> list[int]:
     with operator.connect("alice") as alice:
-        return sorted(row["n"] for row in alice.topic("flights").scan(value="json").to_pyarrow().to_pylist())
+        return sorted(row["n"] for row in alice.topic("flights").scan(value_format="json").to_pyarrow().to_pylist())
 
 
 def tabled(operator: Operator) -> list[int]:

@@ -66,7 +66,7 @@ def test_a_topic_takes_records_as_soon_as_it_is_created(client: sl.Client, three
 
 def test_a_table_is_sent_scanned_split_and_followed(client: sl.Client, three: KafkaCluster) -> None:
     topic = send(client, three, "three-tables", 30_000)
-    scan = topic.scan(key="int64", value="utf8")
+    scan = topic.scan(key_format="int64", value_format="utf8")
     table = scan.to_pyarrow()
     assert numbers(table) == list(range(30_000))
     assert [value.lstrip(".") for value in table["value"].to_pylist()] == [str(n) for n in table["key"].to_pylist()]
@@ -75,7 +75,7 @@ def test_a_table_is_sent_scanned_split_and_followed(client: sl.Client, three: Ka
         processes, tables = read_by_workers(workers, scan.splits(9))
     assert len(processes) == 3
     assert pa.concat_tables(tables).to_pylist() == table.to_pylist()
-    with topic.stream("earliest", key="int64", group_id="three", max_wait=0) as stream:
+    with topic.stream("earliest", key_format="int64", group_id="three", max_wait=0) as stream:
         batches = []
         while sum(batch.num_rows for batch in batches) < 30_000:
             batches.append(next(stream))
@@ -129,9 +129,9 @@ def test_clients_go_on_while_a_broker_restarts(client: sl.Client, three: KafkaCl
 
 def scans_and_follows(client: sl.Client, topic: sl.Topic, restart: Restart) -> None:
     """Read a topic by a scan and by a stream, both of which have begun when the broker stops."""
-    batches = topic.scan(key="int64", batch_rows=1_000).to_batches()
+    batches = topic.scan(key_format="int64", batch_rows=1_000).to_batches()
     read = [next(batches)]
-    with topic.stream("earliest", key="int64", batch_rows=1_000, max_wait=0) as stream:
+    with topic.stream("earliest", key_format="int64", batch_rows=1_000, max_wait=0) as stream:
         followed = [next(stream)]
         restart.stop.wait()
         read += batches
@@ -173,7 +173,7 @@ def awaits(three: KafkaCluster, restart: Restart) -> None:
                 await consumer.commit()
                 await stopping
                 await asyncio.to_thread(restart.start.wait)
-            committed = await admin.list_offsets("awaited")
+            committed = await admin.committed_offsets("awaited")
             assert {name.partition: place.offset for name, place in committed.items()} == dict.fromkeys(
                 range(PARTITIONS), 1_000
             )

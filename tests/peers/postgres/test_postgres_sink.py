@@ -164,7 +164,7 @@ def test_a_step_that_ends_early_skips_nothing(case: Case, monkeypatch: pytest.Mo
     monkeypatch.setattr(rows, "STEP_BYTES", 1)
     monkeypatch.setattr(rows, "_SCANNED_ROWS", 7)
     case.db("CREATE TABLE t (id int)")
-    case.cluster.create_topic(case.name, partitions=3)
+    case.cluster.create_topic(case.name, num_partitions=3)
     with case.cluster.producer() as producer:
         producer.send_table(case.name, pa.table({"id": range(40)}), key="id", keep_key=True)
     case.run()

@@ -23,8 +23,10 @@ def test_windows_a_table_and_rejected_rows(bootstrap: str) -> Transcript:
             producer.flush()
             producer.send_table(orders, pa.table({"ts": times, "user": ["ada"] * 3, "amount": times}))
             revenue.run(until="latest")
-        rows = client.topic(name).scan(value="json", columns=["start", "country", "total"]).to_pyarrow().to_pylist()
-        rejected = client.topic(f"{name}-rejected").scan(value="json").to_pyarrow()["reason"].to_pylist()
+        rows = (
+            client.topic(name).scan(value_format="json", columns=["start", "country", "total"]).to_pyarrow().to_pylist()
+        )
+        rejected = client.topic(f"{name}-rejected").scan(value_format="json").to_pyarrow()["reason"].to_pylist()
     assert [list(row.values()) for row in rows] == [[0, "NO", 1_000], [1_000, "NO", 2_300]]
     assert len(rejected) == 1
     return [rows, rejected]

@@ -81,9 +81,11 @@ def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str) -> Transcri
     assert producer.flush(60) == 0
     client = sl.connect(bootstrap)
     scanned = client.topic(topic)
-    inferred = scanned.scan(value="json", errors="column", columns=["offset", "value"])
+    inferred = scanned.scan(value_format="json", errors="column", columns=["offset", "value"])
     schema = pa.schema([("delay", pa.decimal128(10, 2)), ("carrier", pa.string())])
-    typed = scanned.scan(key="int64", value="json", schema=schema, errors="null", columns=["key", "value"])
+    typed = scanned.scan(
+        key_format="int64", value_format="json", schema=schema, errors="null", columns=["key", "value"]
+    )
     found = [str(inferred.schema), rows(inferred), str(typed.schema), rows(typed)]
     for wrong in ({"key": "int64"}, {"value": "json", "schema": schema}):
         try:
@@ -125,7 +127,7 @@ def test_read_committed_excludes_open_and_aborted_transactions(bootstrap: str) -
     transact(bootstrap, topic)
     client = sl.connect(bootstrap)
     scans = {
-        isolation: client.topic(topic).scan(columns=["value"], value="utf8", isolation=isolation)
+        isolation: client.topic(topic).scan(columns=["value"], value_format="utf8", isolation_level=isolation)
         for isolation in ("read_uncommitted", "read_committed")
     }
     values = {isolation: scan.to_pyarrow().column(0).to_pylist() for isolation, scan in scans.items()}

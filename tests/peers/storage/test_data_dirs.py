@@ -60,7 +60,7 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
     """Return the tables of a topic, for each way to read it."""
     found: list[object] = []
     for isolation in ("read_uncommitted", "read_committed"):
-        scan = topic.scan(isolation=isolation)
+        scan = topic.scan(isolation_level=isolation)
         found += [scan.ranges, scan.count(), pa.table(scan)]
     for seconds in (0, 7, 1_500, 3_999, 5_000):
         start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.timezone.utc)

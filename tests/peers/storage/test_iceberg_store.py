@@ -24,7 +24,7 @@ def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> Non
             iceberg_rest_catalog_options="warehouse=s3://warehouse,token=first",
         ) as cluster,
     ):
-        topic = cluster.create_topic("flights", partitions=2, config={"iceberg.mode": "json"})
+        topic = cluster.create_topic("flights", num_partitions=2, config={"iceberg.mode": "json"})
 
         def send(value: str) -> None:
             with cluster.producer() as producer:
@@ -43,7 +43,7 @@ def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> Non
         cluster.admin().alter_configs(all_brokers=True, set=new_token)
         send("?")
 
-        scanned = topic.scan(value="json", errors="null").to_polars()
+        scanned = topic.scan(value_format="json", errors="null").to_polars()
         expected = [scanned["delay"].count(), scanned["delay"].sum()]
         assert (len(scanned), expected) == (300, [200, 300])
         own = load_catalog("own", type="rest", uri=cluster.iceberg_catalog_url)

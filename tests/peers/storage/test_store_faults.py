@@ -92,7 +92,7 @@ def check_all_records(cluster: sl.Cluster, count: int) -> None:
     with warnings.catch_warnings():
         # A scan warns if it cannot read the store.
         warnings.simplefilter("error", UserWarning)
-        scanned = cluster.topic(TOPIC).scan(value="json", columns=["number"]).to_pyarrow()
+        scanned = cluster.topic(TOPIC).scan(value_format="json", columns=["number"]).to_pyarrow()
     assert consumed(cluster, count) == scanned["number"].to_pylist() == list(range(count))
     assert sorted(table(cluster)["number"].to_pylist()) == list(range(count))
 

@@ -24,7 +24,7 @@ def store(tmp_path: Path) -> Path:
 @pytest.fixture
 def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
     with sl.Cluster(tmp_path / "origin", **settings(store)) as cluster:
-        cluster.create_topic("orders", partitions=2, config=TIERED | TABLE)
+        cluster.create_topic("orders", num_partitions=2, config=TIERED | TABLE)
         yield cluster
 
 
@@ -38,7 +38,7 @@ def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **
 
 def keys(source: Any, topic: str = "orders") -> dict[str, int]:
     """Count the records of a topic by their keys."""
-    return dict(Counter(source.topic(topic).scan(key="utf8").to_pyarrow()["key"].to_pylist()))
+    return dict(Counter(source.topic(topic).scan(key_format="utf8").to_pyarrow()["key"].to_pylist()))
 
 
 def consumed(cluster: sl.Cluster) -> dict[str, int]:

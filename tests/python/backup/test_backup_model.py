@@ -66,7 +66,7 @@ class Steps(World):
         self.produce(life)
         jobs = life.topics["jobs"]
         waiting = jobs.records[jobs.finished[-1][1] if jobs.finished else 0 :]
-        life.cluster.admin().alter_configs(group="workers", set={"share.isolation.level": "read_committed"})
+        life.cluster.admin().alter_configs(group_id="workers", set={"share.isolation.level": "read_committed"})
         assert work(life.cluster, "jobs", len(waiting)) == [(record.offset, record.value) for record in waiting]
         jobs.is_listed = True
         jobs.finished.append((life.cluster.clock.timestamp, len(jobs.records)))
@@ -205,7 +205,7 @@ class Steps(World):
                 "ACLs": set(restored.admin().describe_acls()) == set(acls),
                 "topic": "jobs" in sl.open_log(path).topics(),
                 "group": all(
-                    (name, index) in restored.admin().list_offsets("readers")
+                    (name, index) in restored.admin().committed_offsets("readers")
                     for name, topic in life.topics.items()
                     for index in topic.committed
                     if name != "jobs"
@@ -238,7 +238,7 @@ class Steps(World):
 
     def cut(self, cluster: sl.Cluster, topics: dict[str, Topic], moment: int, notes: str) -> list[Record]:
         """Cut the model at the moment of a restore. Return the rows that `sales` must have."""
-        offsets = cluster.admin().list_offsets("readers")
+        offsets = cluster.admin().committed_offsets("readers")
         for name, topic in topics.items():
             topic.rows = [record for record in topic.rows if record.timestamp < moment]
             older = [record for record in topic.records if record.timestamp < moment]

@@ -77,17 +77,17 @@ def test_a_client_with_all_permissions_gets_everything_without_a_note(tmp_path: 
     resources = [("CLUSTER", "kafka-cluster"), ("TOPIC", "*"), ("GROUP", "*")]
     acls = [Acl("User:backup", allowed, *it) for it in resources for allowed in ("DESCRIBE", "DESCRIBE_CONFIGS")]
     with sl.Cluster(users={"backup": "secret"}, acls=[*acls, Acl("User:backup", "READ", "TOPIC", "*")]) as cluster:
-        cluster.admin().alter_configs(group="unused", set={"share.isolation.level": "read_committed"})
+        cluster.admin().alter_configs(group_id="unused", set={"share.isolation.level": "read_committed"})
         with sl.connect(**cluster.client_config("backup")) as client:
             client.snapshot(tmp_path / "backup")
     assert not run("verify", tmp_path / "backup").stderr
     with sl.Cluster(from_snapshot=tmp_path / "backup") as restored:
-        assert restored.admin().describe_configs(group="unused")["share.isolation.level"].value == "read_committed"
+        assert restored.admin().describe_configs(group_id="unused")["share.isolation.level"].value == "read_committed"
 
 
 def test_a_transaction_that_ends_between_two_end_offsets_is_whole(tmp_path: Path) -> None:
     with sl.Cluster(brokers=2) as cluster, sl.connect(cluster.bootstrap_servers, client_id="backup") as client:
-        topic = cluster.create_topic("orders", partitions=2, replication_factor=1)
+        topic = cluster.create_topic("orders", num_partitions=2, replication_factor=1)
         quick, slow = cluster.brokers
         quick.record_requests()
         # The first request for offsets comes before the snapshot waits for commits.

@@ -25,7 +25,7 @@ def _values(cluster: sl.Cluster, topic: str) -> list[int]:
 @pytest.mark.parametrize(("brokers", "isolation"), [(1, "thread"), (1, "process"), (3, "process")])
 def test_a_fork_is_equal_and_independent(brokers: int, isolation: Literal["thread", "process"]) -> None:
     with sl.Cluster(brokers=brokers, isolation=isolation) as cluster:
-        cluster.create_topic("flights", partitions=2, retention_ms=-1)
+        cluster.create_topic("flights", num_partitions=2, retention_ms=-1)
         _fill(cluster, "flights", range(100))
         with cluster.consumer("flights", group_id="g", auto_offset_reset="earliest", stop_at_end=True) as consumer:
             assert len(list(consumer)) == 100
@@ -63,7 +63,7 @@ def test_only_some_topics_are_copied() -> None:
 
 def test_a_fork_has_what_was_acknowledged_while_brokers_die() -> None:
     with sl.Cluster(brokers=3, isolation="process") as cluster:
-        cluster.create_topic("flights", partitions=3, replication_factor=3)
+        cluster.create_topic("flights", num_partitions=3, replication_factor=3)
         sent, acknowledged, stopped = itertools.count(), [], threading.Event()
 
         def write() -> None:

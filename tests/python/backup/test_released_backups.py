@@ -83,7 +83,7 @@ def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path
 def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Path) -> None:
     unpack("backups", tmp_path)
     with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst") as cluster:
-        assert [at.offset for at in cluster.admin().list_offsets("ahead").values()] == [3]
+        assert [at.offset for at in cluster.admin().committed_offsets("ahead").values()] == [3]
         for _ in range(3):
             with cluster.producer() as producer:
                 producer.send("ledger", "x", key="new")
@@ -97,8 +97,8 @@ def test_transactions_users_and_groups_are_kept(tmp_path: Path, is_forked: bool)
     with sl.Cluster(tmp_path / "rights") as cluster, cluster.fork() as fork:
         one = fork if is_forked else cluster
         for isolation, (count, _) in expected["ledger"].items():
-            assert one.topic("ledger").scan(isolation=isolation).to_pyarrow().num_rows == count
+            assert one.topic("ledger").scan(isolation_level=isolation).to_pyarrow().num_rows == count
         assert len(one.admin().describe_users()) == len(expected["users"])
         (group,) = one.admin().list_groups()
-        offsets = one.admin().list_offsets(group.group_id)
+        offsets = one.admin().committed_offsets(group.group_id)
         assert {f"{key.topic}-{key.partition}": at.offset for key, at in offsets.items()} == expected["group"]

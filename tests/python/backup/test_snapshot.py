@@ -41,7 +41,7 @@ def _refuse(_topic: str, _key: bytes | None, _value: bytes | None) -> tuple[byte
 @pytest.fixture(scope="module")
 def original() -> sl.Cluster:
     cluster = sl.Cluster()
-    cluster.create_topic("flights", partitions=3, retention_ms=-1)
+    cluster.create_topic("flights", num_partitions=3, retention_ms=-1)
     _fill(cluster, "flights", range(100))
     _commit(cluster, "flights", "readers")
     return cluster
@@ -169,7 +169,7 @@ def test_transactions_are_whole_as_of_any_moment(tmp_path: Path) -> None:
             for topic in ("invoices", "totals"):
                 values = cluster.topic(topic).scan(columns=["value"]).to_pyarrow()["value"].to_pylist()
                 assert [int(value) for value in values] == list(range(expected)), moment
-            offsets = cluster.admin().list_offsets("copies") if expected else {}
+            offsets = cluster.admin().committed_offsets("copies") if expected else {}
             assert [committed.offset for committed in offsets.values()] == [expected] * bool(expected), moment
 
 
@@ -187,7 +187,7 @@ def test_personal_details_are_masked(tmp_path: Path) -> None:
         with pytest.raises(sl.errors.KafkaError, match="mask failed: ValueError: no"):
             client.snapshot(tmp_path / "refused", mask=_refuse)
         assert [entry.name for entry in tmp_path.iterdir()] == ["copy"]
-    rows = sl.open_log(tmp_path / "copy").topic("orders").scan(key="utf8", value="json").to_polars()
+    rows = sl.open_log(tmp_path / "copy").topic("orders").scan(key_format="utf8", value_format="json").to_polars()
     assert rows["total"].to_list() == [5, 7]
     assert len(set(rows["name"]) | set(rows["key"])) == 1
     assert "Ann" not in rows["name"]

@@ -28,7 +28,7 @@ def send(cluster: sl.Cluster, *values: str, topic: str = "orders") -> None:
 
 
 def values(cluster: sl.Cluster | sl.DataDir, topic: str = "orders") -> list[str]:
-    return list(cluster.topic(topic).scan(value="utf8").to_pyarrow()["value"].to_pylist())
+    return list(cluster.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist())
 
 
 def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp_path: Path) -> None:
@@ -39,7 +39,7 @@ def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp
 
     send(origin, "finished")
     assert work(origin, "orders", 1) == [(0, b"finished")]
-    origin.admin().alter_configs(group="workers", set={"share.isolation.level": "read_committed"})
+    origin.admin().alter_configs(group_id="workers", set={"share.isolation.level": "read_committed"})
     origin.admin().alter_offsets("billing", {("orders", 0): sl.types.CommittedOffset(1, metadata="mine")})
     origin.admin().alter_offsets("ahead", {("orders", 0): 1_000})
     origin.admin().alter_configs(all_brokers=True, set={"log.retention.ms": -1})
@@ -57,9 +57,9 @@ def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp
         producer.send("ledger", "new").result()
         assert values(copy, "ledger") == ["committed", "committed too", "new"]
         assert values(copy) == ["finished", "waiting", "new"]
-        (billing,), (ahead,) = (copy.admin().list_offsets(group).values() for group in ("billing", "ahead"))
+        (billing,), (ahead,) = (copy.admin().committed_offsets(group).values() for group in ("billing", "ahead"))
         assert (billing.offset, billing.metadata, ahead.offset) == (1, "mine", 2)
-        assert copy.admin().describe_configs(group="workers")["share.isolation.level"].value == "read_committed"
+        assert copy.admin().describe_configs(group_id="workers")["share.isolation.level"].value == "read_committed"
         assert copy.topic("orders").configs()["retention.ms"].value == "-1"
         assert work(copy, "orders", 2) == [(1, b"waiting"), (2, b"new")]
 
@@ -193,7 +193,7 @@ def test_a_difference_names_its_parts(origin: sl.Cluster) -> None:
     def found(**options: object) -> list[tuple[object, ...]]:
         return list(here.diff(origin, **options).to_polars().select("offset", "name", "here", "there").rows())
 
-    origin.create_topic("orders", partitions=2, retention_ms=-1)
+    origin.create_topic("orders", num_partitions=2, retention_ms=-1)
     records = [
         ({}, {"timestamp": 2}),
         ({"headers": {"trace": "1"}}, {}),

@@ -54,7 +54,7 @@ def test_status_waits_for_a_cluster_that_does_not_listen_yet() -> None:
 
 
 def test_a_cluster_shows_its_state(three: sl.Cluster, run: Run) -> None:
-    three.create_topic("status", partitions=2, replication_factor=3, min_insync_replicas=2)
+    three.create_topic("status", num_partitions=2, replication_factor=3, min_insync_replicas=2)
     three.wait_healthy()
     text = run("cluster", "status")
     first, head, *rest = text.splitlines()

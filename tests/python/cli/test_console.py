@@ -61,7 +61,7 @@ def page(browser: webdriver.Chrome, cluster: sl.Cluster) -> Iterator[Page]:
 @pytest.fixture(scope="module")
 def million(cluster: sl.Cluster) -> sl.Topic:
     """A topic of a million records."""
-    topic = cluster.create_topic("million", partitions=12, retention_ms=-1)
+    topic = cluster.create_topic("million", num_partitions=12, retention_ms=-1)
     number = pl.int_range(MILLION, eager=True).alias("number")
     table = pl.DataFrame([number, ("N" + number.cast(pl.String)).alias("id"), (number * 1000).alias("at")])
     with cluster.producer() as producer:
@@ -130,7 +130,7 @@ def test_a_person_finds_a_record_in_all_topics(browser: webdriver.Chrome) -> Non
 
 @pytest.mark.peer
 def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("followed", partitions=2, retention_ms=-1)
+    topic = cluster.create_topic("followed", num_partitions=2, retention_ms=-1)
     with cluster.producer() as producer:
         for number in range(100):
             producer.send(topic.name, str(number), partition=number % 2, timestamp=number * 1000)
@@ -242,7 +242,7 @@ def test_hostile_text_stays_text(page: Page, cluster: sl.Cluster) -> None:
 
 @pytest.mark.peer
 def test_an_export_has_every_partition_once(page: Page, cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("wide", partitions=150)
+    topic = cluster.create_topic("wide", num_partitions=150)
     with cluster.producer() as producer:
         for partition in range(150):
             producer.send(topic.name, str(partition), partition=partition)
@@ -306,7 +306,7 @@ def test_keys_and_values_with_schemas_are_json(browser: webdriver.Chrome) -> Non
 
 def test_the_summary_counts_the_partitions_of_the_topics_that_it_counts() -> None:
     with sl.Cluster() as cluster, cluster.console() as console:
-        cluster.create_topic("orders", partitions=4)
+        cluster.create_topic("orders", num_partitions=4)
         cluster.admin().alter_offsets("billing", {("orders", 0): 0})
         summary = json.loads(fetch(f"{console.url}api/cluster")[1])
     assert (summary["topics"], summary["partitions"]) == (1, 4)

@@ -56,7 +56,7 @@ def load(command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.T
         (tmp_path / name).write_bytes(content)
         done = command("load", str(tmp_path / name), *arguments)
         assert done.returncode == 0, done.stderr.decode()
-        rows = topic.scan(key="utf8", value="utf8").to_pyarrow().to_pylist()
+        rows = topic.scan(key_format="utf8", value_format="utf8").to_pyarrow().to_pylist()
         return [(row["key"], json.loads(row["value"])) for row in rows]
 
     return run
@@ -118,7 +118,7 @@ def test_units_and_totals_are_left_out_with_a_notice(
     assert [re.search(r"line \d is not sent: it has \"\w+\" in column \"id\"", line) is not None for line in lines] == [
         True
     ] * 2
-    rows = topic.scan(value="json", columns=["value"]).to_pyarrow().to_pylist()
+    rows = topic.scan(value_format="json", columns=["value"]).to_pyarrow().to_pylist()
     assert rows == [{"id": 1, "weight": 50.5}, {"id": 2, "weight": 60.0}, {"id": 3, "weight": None}]
 
 
@@ -191,7 +191,7 @@ def test_lines_with_any_line_ending_are_produced(
 ) -> None:
     done = command("produce", *arguments, stdin=content)
     assert done.returncode == 0, done.stderr.decode()
-    assert topic.scan(value="utf8").to_pyarrow()["value"].to_pylist() == values
+    assert topic.scan(value_format="utf8").to_pyarrow()["value"].to_pylist() == values
 
 
 def test_parquet_on_stdout_is_complete_or_unreadable(

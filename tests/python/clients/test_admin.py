@@ -23,7 +23,7 @@ def read(cluster: sl.Cluster, topic: sl.Topic, group: str) -> None:
 
 def test_a_topic_is_created_described_grown_and_deleted(cluster: sl.Cluster) -> None:
     admin = cluster.admin()
-    admin.create_topic("life", partitions=2, retention_ms=60_000)
+    admin.create_topic("life", num_partitions=2, retention_ms=60_000)
     assert "life" in admin.list_topics()
     [description] = admin.describe_topics(["life"])
     assert (description.name, description.internal, len(description.partitions)) == ("life", False, 2)
@@ -83,14 +83,14 @@ def test_a_group_has_configs_of_its_own(cluster: sl.Cluster, topic: sl.Topic) ->
     admin = cluster.admin()
     name = f"group-{topic.name}"
     session = "consumer.session.timeout.ms"
-    assert admin.describe_configs(group=name)[session].source == "DEFAULT_CONFIG"
-    admin.alter_configs(group=name, set={session: 50_000})
-    described = admin.describe_configs(group=name)[session]
+    assert admin.describe_configs(group_id=name)[session].source == "DEFAULT_CONFIG"
+    admin.alter_configs(group_id=name, set={session: 50_000})
+    described = admin.describe_configs(group_id=name)[session]
     assert (described.value, described.source) == ("50000", "DYNAMIC_GROUP_CONFIG")
     with pytest.raises(sl.errors.InvalidConfigError, match="must be from 45000"):
-        admin.alter_configs(group=name, set={session: 1_000})
-    admin.alter_configs(group=name, delete=[session])
-    assert admin.describe_configs(group=name)[session].value == "45000"
+        admin.alter_configs(group_id=name, set={session: 1_000})
+    admin.alter_configs(group_id=name, delete=[session])
+    assert admin.describe_configs(group_id=name)[session].value == "45000"
 
 
 def test_groups_are_listed_described_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -117,13 +117,13 @@ def test_a_group_s_offsets_are_read_and_changed(cluster: sl.Cluster, topic: sl.T
     admin = cluster.admin()
     group, tp = f"group-{topic.name}", TopicPartition(topic.name, 0)
     read(cluster, topic, group)
-    assert admin.list_offsets(group)[tp].offset == 10
+    assert admin.committed_offsets(group)[tp].offset == 10
     admin.alter_offsets(group, {tp: 3})
-    assert admin.list_offsets(group)[tp].offset == 3
+    assert admin.committed_offsets(group)[tp].offset == 3
     admin.alter_offsets(group, {(topic.name, 0): CommittedOffset(4, "why")})
-    assert admin.list_offsets(group)[tp][:2] == (4, "why")
+    assert admin.committed_offsets(group)[tp][:2] == (4, "why")
     admin.delete_offsets(group, [tp])
-    assert admin.list_offsets(group) == {}
+    assert admin.committed_offsets(group) == {}
 
 
 def test_offsets_of_partitions_are_looked_up(cluster: sl.Cluster, topic: sl.Topic) -> None:

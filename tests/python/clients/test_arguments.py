@@ -173,7 +173,7 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
     (home / "empty.properties").touch()
 
     async def main(cluster: sl.Cluster) -> None:
-        topic = cluster.create_topic("t", partitions=2)
+        topic = cluster.create_topic("t", num_partitions=2)
         owner = OWNERS[parameter.owner](cluster)
         with pytest.raises(TypeError, match=f"^{parameter.name} is object: it must be {takes}"):
             call(parameter, cluster, owner, object())

@@ -258,7 +258,7 @@ def test_a_table_is_sent_in_a_thread(cluster: sl.Cluster, topic: sl.Topic, run: 
 def test_the_admin_client_is_awaited(cluster: sl.Cluster, run: Run[Any]) -> None:
     async def main() -> None:
         async with cluster.async_admin() as admin:
-            topic = await admin.create_topic("async-admin", partitions=2, retention_ms=60_000)
+            topic = await admin.create_topic("async-admin", num_partitions=2, retention_ms=60_000)
             assert (type(topic), topic.name) == (sl.Topic, "async-admin")
             made = await admin.create_topics({"async-b": 1, "async-a": 1})
             assert sorted(topic.name for topic in made) == ["async-a", "async-b"]
@@ -273,7 +273,7 @@ def test_the_admin_client_is_awaited(cluster: sl.Cluster, run: Run[Any]) -> None
             partition = sl.TopicPartition("async-admin", 0)
             assert await admin.latest_offsets([partition]) == await admin.earliest_offsets([partition])
             await admin.alter_offsets("async-group", {partition: 7})
-            assert (await admin.list_offsets("async-group"))[partition].offset == 7
+            assert (await admin.committed_offsets("async-group"))[partition].offset == 7
             assert "async-group" in [group.group_id for group in await admin.list_groups()]
             await admin.delete_offsets("async-group", [partition])
             await admin.delete_groups(["async-group"])

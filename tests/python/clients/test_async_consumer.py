@@ -111,7 +111,7 @@ def test_what_a_cancelled_wait_fetched_is_not_committed(cluster: sl.Cluster, top
             return len(seen)
 
     seen = run(main())
-    assert cluster.admin().list_offsets(group)[sl.TopicPartition(topic.name, 0)].offset == seen
+    assert cluster.admin().committed_offsets(group)[sl.TopicPartition(topic.name, 0)].offset == seen
 
 
 def test_a_waiting_poll_does_not_block_other_calls(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
@@ -126,7 +126,7 @@ def test_a_waiting_poll_does_not_block_other_calls(cluster: sl.Cluster, topic: s
             await asyncio.sleep(0)
             for _ in range(20):
                 await consumer.commit(messages[1])
-                assert (await consumer.committed())[partition].offset == 2
+                assert (await consumer.committed_offsets())[partition].offset == 2
                 assert await consumer.position(partition) == 3
                 assert consumer.assignment() == [partition]
                 consumer.pause([partition])
@@ -153,7 +153,7 @@ def test_offsets_are_committed_and_looked_up(cluster: sl.Cluster, topic: sl.Topi
         async with cluster.async_consumer(topic.name, **options) as consumer:
             await consumer.poll(max_records=2, timeout=None)
             await consumer.commit()
-            assert (await consumer.committed())[partition].offset == 2
+            assert (await consumer.committed_offsets())[partition].offset == 2
             await consumer.commit({partition: 4})
             assert await consumer.beginning_offsets([partition]) == {partition: 0}
             found = await consumer.offsets_for_times({partition: 0})

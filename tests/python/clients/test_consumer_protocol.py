@@ -10,7 +10,7 @@ from support.waiting import until
 def numbers(cluster: sl.Cluster, topic: sl.Topic) -> sl.Topic:
     """A topic with four partitions, and one record in each."""
     name = f"{topic.name}-numbers"
-    created = cluster.create_topic(name, partitions=4)
+    created = cluster.create_topic(name, num_partitions=4)
     with cluster.producer() as producer:
         for partition in range(4):
             producer.send(name, str(partition), partition=partition)

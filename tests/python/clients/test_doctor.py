@@ -26,7 +26,7 @@ def test_a_healthy_cluster_is_ok(cluster: sl.Cluster, topic: sl.Topic) -> None:
 
 def test_missing_topics_and_groups_are_problems(cluster: sl.Cluster) -> None:
     cluster.create_topic("doctor-flights")
-    diagnosis = cluster.doctor(topic="doctor-flihgts", group="nobody")
+    diagnosis = cluster.doctor(topic="doctor-flihgts", group_id="nobody")
     assert not diagnosis.ok
     assert codes(diagnosis) == ["topic-missing", "group-missing"]
     assert diagnosis.findings[0].text == "Topic doctor-flihgts does not exist: did you mean doctor-flights?"
@@ -34,7 +34,7 @@ def test_missing_topics_and_groups_are_problems(cluster: sl.Cluster) -> None:
 
 def test_the_asynchronous_admin_client_has_it_too(cluster: sl.Cluster, run: Callable[..., Any]) -> None:
     async def later() -> Diagnosis:
-        return await cluster.async_admin().doctor(group="nobody")
+        return await cluster.async_admin().doctor(group_id="nobody")
 
     assert codes(run(later())) == ["group-missing"]
 

@@ -38,7 +38,7 @@ def test_a_consumer_that_was_not_polled_commits_nothing(
             producer.transaction() as tx,
         ):
             tx.send_offsets(slow)
-        assert [place.offset for place in slow.committed().values()] == [4]
+        assert [place.offset for place in slow.committed_offsets().values()] == [4]
 
 
 def test_a_consumer_that_is_closed_during_a_rebalance_leaves(

@@ -258,11 +258,11 @@ def test_partitions_for_returns_the_partitions(cluster: sl.Cluster, new_topic: C
 
 
 def test_a_topic_that_returns_smaller_and_grows_has_each_acknowledged_record(cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("returning", partitions=3)
+    topic = cluster.create_topic("returning", num_partitions=3)
     with cluster.producer() as producer:
         producer.send(topic.name, "deleted", partition=0).result()
         topic.delete()
-        topic = cluster.create_topic("returning", partitions=1)
+        topic = cluster.create_topic("returning", num_partitions=1)
         with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="created again without this partition"):
             producer.send(topic.name, "failed", partition=2).result()
         cluster.admin().create_partitions(topic.name, 3)

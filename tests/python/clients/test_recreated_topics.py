@@ -47,7 +47,7 @@ def test_a_consumer_commits_nothing_to_the_new_topic(
 
 
 def test_a_lost_partition_does_not_hold_up_the_commit_of_other_topics(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    cluster.create_topic("shrinking", partitions=2)
+    cluster.create_topic("shrinking", num_partitions=2)
     fill(cluster, "shrinking", partition=1)
     fill(cluster, topic.name)
     with cluster.consumer("shrinking", topic.name, group_id=topic.name, **SETTINGS) as consumer:

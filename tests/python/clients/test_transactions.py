@@ -35,7 +35,7 @@ def scanned(cluster: sl.Cluster, topic: str, **options: Any) -> list[bytes]:
 
 
 def test_records_appear_at_the_end_of_the_block(cluster: sl.Cluster) -> None:
-    cluster.create_topic("ends", partitions=2)
+    cluster.create_topic("ends", num_partitions=2)
     with cluster.producer(transactional_id="ends") as producer:
         with producer.transaction():
             for partition in (0, 1):
@@ -62,7 +62,7 @@ def test_records_appear_at_the_end_of_the_block(cluster: sl.Cluster) -> None:
 
 
 def test_a_read_after_a_commit_finds_its_records(cluster: sl.Cluster) -> None:
-    cluster.create_topic("at-once", partitions=2)
+    cluster.create_topic("at-once", num_partitions=2)
     topic = cluster.topic("at-once")
     with cluster.producer(transactional_id="at-once") as producer:
         for count in range(1, 101):
@@ -105,7 +105,7 @@ def test_a_program_that_starts_again_handles_each_message_once(cluster: sl.Clust
 
 
 def test_a_table_is_one_transaction(cluster: sl.Cluster) -> None:
-    cluster.create_topic("tables", partitions=2)
+    cluster.create_topic("tables", num_partitions=2)
     table = pa.table({"value": [f"row {number}" for number in range(1000)]})
     with cluster.producer(transactional_id="tables", max_request_size=1000) as producer:
         with producer.transaction():

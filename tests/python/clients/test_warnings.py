@@ -74,7 +74,7 @@ def test_a_consumer_of_a_missing_topic_logs_a_warning(strict: sl.Cluster, log: L
     with strict.consumer("late") as consumer:
         assert log.wait_for("topic late does not exist")
         assert consumer.poll(timeout=0.1) == []
-        strict.create_topic("late", partitions=2)
+        strict.create_topic("late", num_partitions=2)
         with strict.producer() as producer:
             producer.send("late", "first", partition=1).result()
         # The consumer existed before the record, so it reads the record.
@@ -119,7 +119,7 @@ def test_an_unreachable_advertised_address_is_named(unreachable: str, log: Log) 
 
 
 def test_a_waiting_group_names_the_missing_members(strict: sl.Cluster, log: Log) -> None:
-    strict.create_topic("shared", partitions=2)
+    strict.create_topic("shared", num_partitions=2)
     with strict.consumer("shared", group_id="g", client_id="sleeper") as first:
         while not first.assignment():
             first.poll(timeout=0.1)
@@ -146,7 +146,7 @@ def test_commit_and_close_wait_for_no_timeout_after_a_topic_was_deleted(strict: 
 
 
 def test_a_rebalance_after_a_topic_was_deleted_delays_no_poll(strict: sl.Cluster) -> None:
-    strict.create_topic("kept", partitions=2)
+    strict.create_topic("kept", num_partitions=2)
     strict.create_topic("dropped")
     with strict.producer() as producer:
         producer.send("kept", "1").result()

@@ -34,7 +34,7 @@ def trio() -> Iterator[sl.Cluster]:
 
 def filled(cluster: sl.Cluster, partitions: int = 12, factor: int = 2, name: str = "flights") -> sl.Topic:
     """Create a topic with five batches of 2 kB in each partition."""
-    topic = cluster.create_topic(name, partitions=partitions, replication_factor=factor)
+    topic = cluster.create_topic(name, num_partitions=partitions, replication_factor=factor)
     with cluster.producer() as producer:
         for _ in range(5):
             for partition in range(partitions):
@@ -156,7 +156,7 @@ def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> No
         assert planned.notes[-1].endswith(f"the voters are then {quorum(cluster)[0]}")
         admin.unregister(first.id)
         first.start()
-        assert first.id in replicas(cluster.create_topic("new", partitions=12, replication_factor=1))
+        assert first.id in replicas(cluster.create_topic("new", num_partitions=12, replication_factor=1))
 
 
 def test_a_drain_that_cannot_work_changes_nothing(trio: sl.Cluster) -> None:
@@ -225,7 +225,7 @@ def test_a_cordoned_broker_gets_no_new_replicas(trio: sl.Cluster) -> None:
         admin.alter_configs(set={"cordoned.log.dirs": "elsewhere"}, broker=1)
     admin.alter_configs(set={"cordoned.log.dirs": own}, broker=1)
     from_start = trio.add_broker(cordoned_log_dirs="*").id
-    assert sorted(replicas(trio.create_topic("flights", partitions=8, replication_factor=2))) == [0, 2]
+    assert sorted(replicas(trio.create_topic("flights", num_partitions=8, replication_factor=2))) == [0, 2]
     with pytest.raises(errors.InvalidReplicationFactorError, match=r"besides \[1, 3\], which are cordoned"):
         trio.create_topic("wide", replication_factor=3)
     with pytest.raises(errors.InvalidReplicaAssignmentError, match="broker 3 is cordoned"):
@@ -303,7 +303,7 @@ def test_a_move_names_its_only_source_if_that_is_down() -> None:
             raise InterruptedError
 
     with sl.Cluster(brokers=2) as cluster:
-        topic, admin = cluster.create_topic("flights", partitions=2, replication_factor=1), cluster.admin()
+        topic, admin = cluster.create_topic("flights", num_partitions=2, replication_factor=1), cluster.admin()
         index = [partition.replicas for partition in topic.describe().partitions].index([1])
         cluster.broker(1).stop()
         with pytest.raises(InterruptedError):
@@ -368,7 +368,7 @@ class Traffic:
 def test_three_brokers_grow_to_five_and_shrink_to_three_under_load() -> None:
     settings = {"min.insync.replicas": 2, "offsets.topic.num.partitions": 5, "replica.fetch.max.bytes": 4096}
     with sl.Cluster(brokers=3, isolation="process", config=settings) as cluster:
-        topic, admin = cluster.create_topic("flights", partitions=15, replication_factor=3), cluster.admin()
+        topic, admin = cluster.create_topic("flights", num_partitions=15, replication_factor=3), cluster.admin()
         with Traffic(cluster) as traffic:
             for _ in range(5):
                 traffic.flows()

@@ -212,7 +212,7 @@ def test_one_broker_may_be_killed_too(isolation: Isolation) -> None:
 @pytest.mark.parametrize("limit", ["replica.fetch.max.bytes", "replica.fetch.response.max.bytes"])
 def test_a_batch_that_does_not_fit_into_a_response_is_in_a_later_one(limit: str) -> None:
     with sl.Cluster(brokers=2, config={limit: 3_000, "replica.lag.time.max.ms": 600_000}) as cluster:
-        cluster.create_topic("t", partitions=12, replication_factor=2)
+        cluster.create_topic("t", num_partitions=12, replication_factor=2)
         size = 4_000 if limit == "replica.fetch.max.bytes" else 2_000
         with cluster.producer(linger_ms=50, delivery_timeout_ms=60_000) as producer:
             sent = [producer.send("t", bytes(size), partition=partition) for partition in range(12)]

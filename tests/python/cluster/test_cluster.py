@@ -27,7 +27,7 @@ def open_files() -> int:
 
 def test_the_readme_s_first_lines_work() -> None:
     with sl.Cluster() as cluster:
-        cluster.create_topic("flights", partitions=4)
+        cluster.create_topic("flights", num_partitions=4)
         with cluster.producer(acks="all") as producer:
             producer.send("flights", key=b"UA", value=b"EWR-IAH")
         for message in cluster.consumer("flights", group_id="g", auto_offset_reset="earliest"):
@@ -47,7 +47,7 @@ def test_a_temporary_data_dir_is_deleted() -> None:
 def test_a_given_data_dir_is_kept(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     with sl.Cluster(folder) as cluster:
-        cluster.create_topic("t", partitions=2)
+        cluster.create_topic("t", num_partitions=2)
         with cluster.producer() as producer:
             producer.send("t", b"kept", partition=1)
         assert cluster.data_dir == folder
@@ -137,7 +137,7 @@ def test_a_producer_keeps_its_cluster_alive() -> None:
 def test_many_clusters_leave_nothing_behind() -> None:
     def live() -> None:
         with sl.Cluster() as cluster:
-            cluster.create_topic("t", partitions=2)
+            cluster.create_topic("t", num_partitions=2)
             with cluster.producer() as producer:
                 producer.send("t", b"v").result(timeout=30)
             with cluster.consumer("t", group_id="g", auto_offset_reset="earliest") as consumer:

@@ -44,7 +44,7 @@ def test_a_snapshot_leaves_it_out(tmp_path: Path, is_created_again: bool) -> Non
 
 def test_a_drain_takes_a_topic_with_a_new_id_for_another_one() -> None:
     with sl.Cluster(brokers=3) as cluster:
-        cluster.create_topic("scratch", partitions=6, replication_factor=2)
+        cluster.create_topic("scratch", num_partitions=6, replication_factor=2)
         with cluster.producer() as producer:
             for number in range(600):
                 producer.send("scratch", os.urandom(5_000), partition=number % 6)
@@ -53,6 +53,6 @@ def test_a_drain_takes_a_topic_with_a_new_id_for_another_one() -> None:
             assert drain.stderr is not None
             drain.stderr.readline()
             cluster.topic("scratch").delete()
-            cluster.create_topic("scratch", partitions=6, replication_factor=1)
+            cluster.create_topic("scratch", num_partitions=6, replication_factor=1)
             said = drain.communicate()[1]
         assert drain.returncode == 0, said

@@ -18,7 +18,7 @@ def three() -> Iterator[sl.Cluster]:
 
 
 def test_replicas_in_sync_have_no_lag(three: sl.Cluster) -> None:
-    topic = three.create_topic("t", partitions=2, replication_factor=3)
+    topic = three.create_topic("t", num_partitions=2, replication_factor=3)
     with three.producer(acks="all") as producer:
         for number in range(10):
             producer.send("t", str(number), partition=1).result()

@@ -13,7 +13,7 @@ TOPIC, GROUP = "flights", 'billing "eu"'
 
 def fill(cluster: sl.Cluster, partitions: int = 1) -> None:
     """Send three records to each partition; the group reads one of each."""
-    cluster.create_topic(TOPIC, partitions=partitions, replication_factor=1)
+    cluster.create_topic(TOPIC, num_partitions=partitions, replication_factor=1)
     with cluster.producer(acks="all") as producer:
         for partition in range(partitions):
             for number in range(3):

@@ -201,7 +201,7 @@ def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_a_broker_answers_while_more_appends_wait_for_syncs_than_it_has_threads(tmp_path: Path, switch: Path) -> None:
     count = 2 * (os.cpu_count() or 1)
     with sl.Cluster(tmp_path / "data", isolation="process") as cluster, ExitStack() as stack:
-        cluster.create_topic("synced", partitions=count, flush_messages=1)
+        cluster.create_topic("synced", num_partitions=count, flush_messages=1)
         producers = [stack.enter_context(cluster.producer(linger_ms=0)) for _ in range(count)]
         for index, producer in enumerate([*producers, stack.enter_context(cluster.producer())]):
             producer.send("synced", "first", partition=index % count).result()
@@ -220,7 +220,7 @@ def test_a_broker_answers_while_more_appends_wait_for_syncs_than_it_has_threads(
 
 def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path, switch: Path) -> None:
     with processes(tmp_path / "data") as cluster:
-        cluster.create_topic("three", partitions=3, replication_factor=3)
+        cluster.create_topic("three", num_partitions=3, replication_factor=3)
         cluster.wait_healthy()
         victim = active_controller(cluster)
         switch.touch()

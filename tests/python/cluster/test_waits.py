@@ -77,7 +77,7 @@ def test_waiting_for_a_topic_that_is_created_later() -> None:
             cluster.wait_leader("t", timeout=0.01)
         with pytest.raises(TimeoutError):
             cluster.wait_in_sync("t", timeout=0.01)
-        cluster.create_topic("t", partitions=2)
+        cluster.create_topic("t", num_partitions=2)
         [alone] = cluster.brokers
         assert cluster.wait_leader("t", 1) == alone.id
         cluster.wait_in_sync("t")

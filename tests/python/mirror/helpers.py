@@ -43,5 +43,5 @@ def failure(mirror: sl.Mirror, topic: str) -> str:
 
 
 def committed(cluster: sl.Cluster, group: str, topic: str = "orders") -> int | None:
-    found = cluster.admin().list_offsets(group).get((topic, 0))
+    found = cluster.admin().committed_offsets(group).get((topic, 0))
     return None if found is None else found.offset

@@ -35,7 +35,7 @@ def test_groups_are_copied_up_to_the_end_and_not_set_back(old: sl.Cluster, new: 
         for _ in range(2):
             queue.next(60).accept()
     new.mirror(old).run(until="latest")
-    assert new.admin().list_offsets("billing")["orders", 0] == CommittedOffset(2, "mine", None)
+    assert new.admin().committed_offsets("billing")["orders", 0] == CommittedOffset(2, "mine", None)
     assert (committed(new, "ahead"), [offset for offset, _ in work(new, "orders", 3)]) == (5, [2, 3, 4])
     commit(new, "moved", 4)
     commit(old, "active", 3)

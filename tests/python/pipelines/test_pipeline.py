@@ -121,7 +121,7 @@ def test_values_with_a_schema_on_both_sides(cluster: sl.Cluster, value_format: A
         for times in ([100, 200], [1100, 2000]):
             producer.send_table("in", pa.table({"ts": times, "id": [1, 1]}), value_format=value_format)
             pipeline(cluster, query, inputs=inputs, value_format=value_format).run(until="latest")
-    found = cluster.topic("out").scan(value="schema", columns=["name", "ts"]).to_pyarrow()
+    found = cluster.topic("out").scan(value_format="schema", columns=["name", "ts"]).to_pyarrow()
     assert found.to_pydict() == {"name": ["Ada", "Ada"], "ts": [300, 1100]}
 
 

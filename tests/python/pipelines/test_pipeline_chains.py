@@ -26,7 +26,7 @@ def second(cluster: sl.Cluster, time: str = "ts") -> sl.Pipeline:
 
 @pytest.mark.parametrize("batch_rows", [2, 5, 1000])
 def test_partitions_are_merged_by_time_and_keep_their_order(cluster: sl.Cluster, batch_rows: int) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [1, 4, 2, None, 6, 6])
     send(cluster, [3, 5, 6, 7], partition=1)
     merged = [1, 3, 4, 2, None, 5, 6, 6, 6, 7]
@@ -43,7 +43,7 @@ def test_a_query_that_reverses_its_rows_makes_none_late(cluster: sl.Cluster) -> 
 
 
 def test_a_watermark_closes_windows_without_rows_and_rejects_rows_behind_it(cluster: sl.Cluster) -> None:
-    cluster.create_topic("out", partitions=2)
+    cluster.create_topic("out", num_partitions=2)
     for times in ([100], [3000], [200]):
         send(cluster, times)
         run(cluster, "SELECT ts FROM events WHERE ts < 1000", window=None)
@@ -61,7 +61,7 @@ def test_a_watermark_does_not_apply_to_another_time(cluster: sl.Cluster) -> None
 
 
 def test_a_reader_waits_for_the_slowest_of_two_writers(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     writers = [
         cluster.pipeline(
             f"w{at}", "SELECT ts FROM a", inputs={"a": sl.rows("in", time="ts", partitions=at)}, output="out"
@@ -151,7 +151,7 @@ def test_sql_gets_each_column_that_it_can_read(query: str) -> None:
 def test_a_late_row_names_the_writer_that_has_another_time(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [0, 5000])
     send(cluster, [1000, 6000], partition=1)
     run(cluster, inputs={"events": "in"}, window=None)

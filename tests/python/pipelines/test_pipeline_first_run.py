@@ -42,7 +42,7 @@ def test_an_input_outside_a_dict_has_the_name_of_its_topic(inputs: Any) -> None:
 def test_until_end_closes_the_windows_that_latest_leaves_waiting(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 2500, 50, None, None])
     inputs = INFERRED | {"later": sl.rows("in", time="ts", after="3s")}
     made = pipeline(cluster, "SELECT ts FROM events", inputs=inputs, lateness="1s")

@@ -73,14 +73,14 @@ def test_times_select_the_records_of_a_scan(cluster: sl.Cluster) -> None:
     for time in (1000, 3000, 1500, 9000, 4000):
         put(cluster, {"ts": time}, timestamp=time)
     start, end = (dt.datetime.fromtimestamp(it, UTC) for it in (2, 5))
-    assert cluster.topic("in").scan(start, end, value="json").to_pyarrow()["ts"].to_pylist() == [3000, 4000]
+    assert cluster.topic("in").scan(start, end, value_format="json").to_pyarrow()["ts"].to_pylist() == [3000, 4000]
     assert pipeline(cluster, window=None).preview(start, end)["ts"].to_pylist() == [3000, 4000]
     assert run(cluster, window=None, start=start) == [3000, 9000, 4000]
 
 
 @pytest.mark.parametrize("start", [{1: 1}, 1])
 def test_offsets_for_some_partitions(cluster: sl.Cluster, start: Any) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [1, 2], partition=1)
     options = {"inputs": {"events": sl.rows("in", partitions=[1])}, "window": None}
     assert pipeline(cluster, **options).preview(start)["ts"].to_pylist() == run(cluster, start=start, **options) == [2]
@@ -237,7 +237,7 @@ def test_nested_sums_are_written_as_protobuf(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     query = "SELECT {'n': sum(ts)} AS s, [sum(ts)] AS l, map {'k': sum(ts)} AS m FROM events"
     pipeline(cluster, query, window=None, value_format="protobuf").run(until="latest")
-    found = cluster.topic("out").scan(value="schema", columns=["s", "l", "m"]).to_pyarrow()
+    found = cluster.topic("out").scan(value_format="schema", columns=["s", "l", "m"]).to_pyarrow()
     assert found.to_pylist() == [{"s": {"n": 3}, "l": [3], "m": [("k", 3)]}]
 
 

@@ -103,7 +103,7 @@ def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: fl
 
 def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: str, **options: Any) -> None:
     for topic in topics:
-        cluster.create_topic(topic, partitions=3)
+        cluster.create_topic(topic, num_partitions=3)
     for _ in feed(cluster, topics, chance, pieces=2 if len(SEEDS) == 1 else 5):
         while True:
             rows = chance.choice([40, 100, 10_000] if len(SEEDS) == 1 else [3, 12, 40, 10_000])
@@ -113,7 +113,7 @@ def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], q
 
 
 def read(cluster: sl.Cluster, topic: str, **options: Any) -> Any:
-    return cluster.topic(topic).scan(value="json", headers=False, **options).to_pyarrow()
+    return cluster.topic(topic).scan(value_format="json", headers=False, **options).to_pyarrow()
 
 
 def oracle(cluster: sl.Cluster, topics: dict[str, str]) -> duckdb.DuckDBPyConnection:
@@ -189,7 +189,7 @@ TICK = 250
 def chain(cluster: sl.Cluster, prefix: str, chance: random.Random) -> list[sl.Pipeline]:
     made, topic = [], "raw"
     for name, (query, time, window) in CHAIN.items():
-        inputs, topic = {"a": sl.rows(topic, time=time)}, cluster.create_topic(prefix + name, partitions=3).name
+        inputs, topic = {"a": sl.rows(topic, time=time)}, cluster.create_topic(prefix + name, num_partitions=3).name
         options: dict[str, Any] = {"window": window, "idle": "1s", "batch_rows": chance.choice([30, 10_000])}
         made.append(cluster.pipeline(topic, query, inputs=inputs, output=topic, key="who", **options))
     return made
@@ -227,7 +227,7 @@ def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
 ) -> None:
     chance, clock, log = random.Random(seed), [100_000], list[dict[str, Any]]()
     # Partition 2 has one rare key, and partition 3 stays empty.
-    own.create_topic("raw", partitions=4)
+    own.create_topic("raw", num_partitions=4)
     processes = [Process(pipeline, clock) for pipeline in chain(own, "", chance)]
 
     def tick(paused: int | None = None) -> None:

@@ -61,7 +61,7 @@ def test_a_schema_that_would_lose_a_row_of_an_open_window_stops_it(cluster: sl.C
 
 
 def test_a_key_in_several_partitions_has_its_newest_row(cluster: sl.Cluster) -> None:
-    cluster.create_topic("table", partitions=2)
+    cluster.create_topic("table", num_partitions=2)
     now = cluster.clock.timestamp
     for key, newer in (("changed", {"v": "new"}), ("deleted", None)):
         put(cluster, {"v": "old"}, topic="table", key=key, partition=1, timestamp=now - 1)
@@ -73,12 +73,12 @@ def test_a_key_in_several_partitions_has_its_newest_row(cluster: sl.Cluster) -> 
 
 
 def test_each_scheduled_run_waits_for_a_silent_partition_and_leaves_no_lag(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     for end in (2_000, 4_000):
         send(cluster, [end - 1_000, end])
         assert run(cluster, idle="100ms") == list(range(1_000, end, 1_000))
     run(cluster, idle="100ms")
-    assert cluster.admin().list_offsets("p")["in", 0].offset == 4
+    assert cluster.admin().committed_offsets("p")["in", 0].offset == 4
 
 
 def test_it_goes_on_after_a_week_without_rows(cluster: sl.Cluster) -> None:
@@ -196,7 +196,7 @@ def test_a_column_of_nulls_gets_its_type_later(cluster: sl.Cluster, value_format
         send(cluster, [ts])
         frame = pd.DataFrame({"ts": [ts], "note": [note]})
         pipeline(cluster, lambda events: frame, window=None, value_format=value_format).run(until="latest")  # noqa: B023
-    notes = cluster.topic("out").scan(value="schema").to_pyarrow().sort_by("ts")["note"]
+    notes = cluster.topic("out").scan(value_format="schema").to_pyarrow().sort_by("ts")["note"]
     assert notes.to_pylist() == [None, "late", None]
 
 

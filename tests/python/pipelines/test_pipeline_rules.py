@@ -25,7 +25,7 @@ def reasons(cluster: sl.Cluster) -> list[str]:
 
 
 def test_a_backfill_of_ordered_partitions_rejects_nothing_and_holds_few_windows(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     dense, sparse = range(0, 20_001, 20), range(0, 20_001, 200)
     send(cluster, dense)
     send(cluster, sparse, partition=1)
@@ -41,7 +41,7 @@ def test_too_many_open_rows_stop_it_with_advice(cluster: sl.Cluster) -> None:
 
 
 def test_the_last_window_of_a_silent_topic_is_written(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 1950])
     with pipeline(cluster, idle="10ms").start() as live:
         until("the rows are written", lambda: live.status().written == 2)
@@ -51,7 +51,7 @@ def test_the_last_window_of_a_silent_topic_is_written(cluster: sl.Cluster) -> No
 
 
 def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 1500])
     assert run(cluster) == []
     assert run(cluster, idle="10ms") == [100]
@@ -60,7 +60,7 @@ def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Clu
 def test_a_run_ends_if_the_partition_that_it_waits_for_gets_a_row(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 1500])
     with caplog.at_level("INFO", "strandline"), ThreadPoolExecutor(1) as thread:
         running = thread.submit(run, cluster, idle="1h")
@@ -79,14 +79,14 @@ def test_an_idle_input_with_a_margin_does_not_pause_the_others_for_ever(cluster:
 
 
 def test_a_partition_with_unread_records_is_never_idle(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [*range(0, 900, 100), 5000])
     send(cluster, [4000, 5000], partition=1)
     assert run(cluster, idle="0s", batch_rows=4) == [*range(0, 900, 100), 4000]
 
 
 def test_a_partition_with_an_open_transaction_is_never_idle(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 5000])
     send(cluster, [100], partition=1)
     with cluster.producer(transactional_id="slow") as producer, producer.transaction():
@@ -97,7 +97,7 @@ def test_a_partition_with_an_open_transaction_is_never_idle(cluster: sl.Cluster)
 
 
 def test_a_partition_that_ends_in_aborted_records_is_read_to_its_end(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 5000])
     send(cluster, [200], partition=1)
     with cluster.producer(transactional_id="t") as producer, suppress(CrashError), producer.transaction():
@@ -118,7 +118,7 @@ def test_a_row_of_the_year_2099_closes_no_window_and_holds_no_offset(cluster: sl
 
 
 def test_a_late_row_is_still_late_after_a_restart(cluster: sl.Cluster) -> None:
-    cluster.create_topic("in", partitions=2)
+    cluster.create_topic("in", num_partitions=2)
     send(cluster, [5000, 100])
     send(cluster, [200], partition=1)
     assert run(cluster) == []

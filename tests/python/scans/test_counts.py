@@ -25,7 +25,7 @@ def cluster() -> Iterator[sl.Cluster]:
 @pytest.fixture(scope="module")
 def orders(cluster: sl.Cluster) -> sl.Topic:
     """A topic with `SALES` committed records, as many aborted ones, and a group that has read all."""
-    topic = cluster.create_topic("orders-in-transactions", partitions=2)
+    topic = cluster.create_topic("orders-in-transactions", num_partitions=2)
     with cluster.producer(transactional_id="orders-in-transactions") as producer:
         for number in range(2 * SALES):
             with producer.transaction() as tx:
@@ -78,7 +78,7 @@ def test_a_group_that_has_read_all_has_no_lag(cluster: sl.Cluster, orders: sl.To
     ]
     rows = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
     assert [json.loads(row)["lag"] for row in rows] == [0, 0]
-    assert "has read every record" in str(cluster.doctor(group=GROUP))
+    assert "has read every record" in str(cluster.doctor(group_id=GROUP))
 
 
 def test_records_between_two_offsets_are_counted(cluster: sl.Cluster, topic: sl.Topic) -> None:

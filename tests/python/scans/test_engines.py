@@ -32,9 +32,9 @@ def fill(cluster: sl.Cluster, topic: str, rows: list[dict[str, Any]]) -> None:
 
 @pytest.fixture(scope="module")
 def scan(cluster: sl.Cluster) -> sl.Scan:
-    topic = cluster.create_topic("engines", partitions=2)
+    topic = cluster.create_topic("engines", num_partitions=2)
     fill(cluster, topic.name, ROWS)
-    found = topic.scan(value="json")
+    found = topic.scan(value_format="json")
     assert "rare" not in found.columns
     return found
 
@@ -104,7 +104,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
 @pytest.mark.timeout(900)
 @pytest.mark.peer
 def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
-    topic = cluster.create_topic("engines-stream", partitions=2)
+    topic = cluster.create_topic("engines-stream", num_partitions=2)
     options = {"bootstrap_servers": cluster.bootstrap_servers, "value": "json", "start": "earliest"}
 
     def catch_up() -> list[int]:
@@ -122,6 +122,6 @@ def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.C
         fill(cluster, topic.name, ROWS[end - 10 : end])
         assert catch_up() == list(range(end))
     cluster.admin().delete_topics([topic.name])
-    fill(cluster, cluster.create_topic(topic.name, partitions=2).name, ROWS[:30])
+    fill(cluster, cluster.create_topic(topic.name, num_partitions=2).name, ROWS[:30])
     with pytest.raises(Exception, match="created again"):
         catch_up()

@@ -42,7 +42,7 @@ def test_each_reader_returns_an_odd_value_exactly(topic: sl.Topic, producer: sl.
     texts[dice.randrange(340, 480)] = NUMBERS[(seed + 1) % len(NUMBERS)]
     producer.send_table(topic.name, pa.table({"v": [f'{{"a":{text}}}' for text in texts]}), value="v")
     for name, read in READERS.items():
-        cells = read(topic.scan(value="json", errors=dice.choice(["raise", "null"])))
+        cells = read(topic.scan(value_format="json", errors=dice.choice(["raise", "null"])))
         assert [Decimal(str(cell)) for cell in cells] == [Decimal(text) for text in texts], name
 
 
@@ -51,12 +51,12 @@ def test_a_late_value_does_not_become_null_in_silence(
 ) -> None:
     producer.send_table(topic.name, [{"a": 2.5 if row == 400 else 1} for row in range(1_300)])
     with pytest.warns(UserWarning, match="values of a are read as null.*give a schema"):
-        pa.table(topic.scan(value="json", errors="null"))
+        pa.table(topic.scan(value_format="json", errors="null"))
     monkeypatch.setattr(reading, "_CHECKED_BYTES", 1_000)
     for errors in ("raise", "null"):
         for name in ("lazy", "duckdb"):
             with pytest.raises(Exception, match="give a schema"):
-                READERS[name](topic.scan(value="json", errors=errors))
+                READERS[name](topic.scan(value_format="json", errors=errors))
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_a_copy_has_the_names_of_the_original(
 ) -> None:
     topic, copy = new_topic(), new_topic()
     producer.send(topic.name, {name: 1, "a": 2}).result()
-    scan = topic.scan(value="json")
+    scan = topic.scan(value_format="json")
     for holder in (scan, scan.to_pandas(), scan.to_polars(), scan.to_duckdb(), scan.to_pyarrow().to_pylist()):
         producer.send_table(copy.name, holder, value=[f"value.{name}", "a"])
     assert copy.to_pyarrow()["value"].to_pylist() == topic.to_pyarrow()["value"].to_pylist() * 5
@@ -126,7 +126,7 @@ def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], pr
     for number in range(9_000):
         producer.send(topic, {"a": 2.5, "late": True} if number == 2_500 else {"a": number})
     producer.flush()
-    scan = topic.scan(value="json", columns=["value"])
+    scan = topic.scan(value_format="json", columns=["value"])
     assert scan.columns == ["a"]
     producer.send_table(copy, scan)
     assert copy.to_pyarrow(value="json", columns=["value"]) == scan.to_pyarrow()
@@ -138,7 +138,7 @@ def test_a_copy_of_values_that_were_read_as_text_warns(
 ) -> None:
     topic, copy = new_topic(), new_topic()
     producer.send_table(topic, [{"text": "5", "a": cell} for cell in cells])
-    scan = topic.scan(value="json", columns=["value"])
+    scan = topic.scan(value_format="json", columns=["value"])
     for holder in (scan, scan.to_pyarrow()):
         with pytest.warns(UserWarning, match='"a" has values of several types as text'):
             producer.send_table(copy, holder)
@@ -215,7 +215,7 @@ def typed(cluster: sl.Cluster) -> sl.Scan:
         ]
         producer.send_table("typed", rows)
     schema = pa.schema({"id": pa.int64()} | {f"c{at}": kind for at, (kind, _) in enumerate(TYPES)})
-    return cluster.topic("typed").scan(value="json", key="utf8", schema=schema, batch_rows=500)
+    return cluster.topic("typed").scan(value_format="json", key_format="utf8", schema=schema, batch_rows=500)
 
 
 @pytest.mark.parametrize(
@@ -241,7 +241,7 @@ def test_a_lazy_scan_applies_limits_and_filters_in_their_order(
     topic: sl.Topic, producer: sl.Producer, limit: Any
 ) -> None:
     producer.send_table(topic, [{"n": n} for n in range(50)])
-    scan = topic.scan(value="json", columns=["offset", "n"], limit=limit, batch_rows=7)
+    scan = topic.scan(value_format="json", columns=["offset", "n"], limit=limit, batch_rows=7)
     steps = [("head", 20), ("head", 3), ("tail", 9), ("filter", pl.col("n") % 4 == 0), ("filter", pl.col("offset") > 1)]
     for chosen in itertools.permutations(steps, 3):
         lazy, eager = scan.scan_polars(), scan.to_polars()
@@ -256,7 +256,7 @@ def test_dask_may_need_no_column(typed: sl.Scan) -> None:
 
 def test_dask_maps_the_digits_of_nested_integers(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"ids": [2**60 + 1, None]}).result()
-    ids = topic.scan(value="json").to_dask()["ids"]
+    ids = topic.scan(value_format="json").to_dask()["ids"]
     assert ids.map(lambda it: str(it[0]), meta=("ids", object)).compute().tolist() == [str(2**60 + 1)]
 
 

@@ -36,7 +36,7 @@ def send(cluster: sl.Cluster, topic: sl.Topic) -> Send:
         with cluster.producer() as producer:
             sent = producer.send_table(topic.name, frame, **options)
         assert sent.failed == []
-        texts = topic.scan(value="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
+        texts = topic.scan(value_format="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
         return [json.loads(text, parse_float=Decimal) for text in texts]
 
     return run
@@ -118,7 +118,7 @@ def test_row_numbers_are_no_data_and_other_indexes_are(
 def test_an_index_may_be_the_key(send: Send, topic: sl.Topic) -> None:
     frame = CITIES.set_index(pd.RangeIndex(1, 4, name="id"))
     assert send(frame, key="id")[0] == {"city": "Oslo"}
-    assert topic.scan(key="int64").to_pyarrow()["key"].to_pylist() == [1, 2, 3]
+    assert topic.scan(key_format="int64").to_pyarrow()["key"].to_pylist() == [1, 2, 3]
 
 
 def test_row_numbers_in_files_of_pandas_are_no_data(send: Send) -> None:
@@ -234,7 +234,7 @@ def test_a_wide_frame_comes_back_with_all_its_columns(cluster: sl.Cluster, topic
     frame = pl.DataFrame({f"gene{number}": [number, number + 1] for number in range(5_000)})
     with cluster.producer() as producer:
         producer.send_table(topic.name, frame)
-    scan = topic.scan(value="json", columns=["value"])
+    scan = topic.scan(value_format="json", columns=["value"])
     assert scan.to_polars().equals(frame)
     assert scan.to_pandas().equals(frame.to_pandas())
 
@@ -248,13 +248,13 @@ def test_integers_beside_nulls_keep_all_digits_in_pandas(
             producer.send(topic.name, value)
         for key in (LARGE.to_bytes(8, "big"), None):
             producer.send(keys.name, key=key)
-    frame = topic.scan(value="json").to_pandas()
+    frame = topic.scan(value_format="json").to_pandas()
     assert (str(frame["id"].dtype), frame["id"][0], frame["id"][1]) == ("Int64", LARGE, pd.NA)
     assert (list(frame["ids"][0]), frame["in"][0]) == ([LARGE, None], {"id": LARGE})
     assert str(frame["offset"].dtype) == "int64"
-    assert keys.scan(key="int64").to_pandas()["key"][0] == LARGE
+    assert keys.scan(key_format="int64").to_pandas()["key"][0] == LARGE
     schema = pa.schema([("id", pa.uint64())])
-    assert str(topic.scan(value="json", schema=schema).to_pandas()["id"].dtype) == "UInt64"
+    assert str(topic.scan(value_format="json", schema=schema).to_pandas()["id"].dtype) == "UInt64"
     # The options of pyarrow still count.
-    assert str(topic.scan(value="json").to_pandas(types_mapper=pd.ArrowDtype)["id"].dtype) == "int64[pyarrow]"
-    assert str(topic.scan(value="json").to_pandas(integer_object_nulls=False)["id"].dtype) == "float64"
+    assert str(topic.scan(value_format="json").to_pandas(types_mapper=pd.ArrowDtype)["id"].dtype) == "int64[pyarrow]"
+    assert str(topic.scan(value_format="json").to_pandas(integer_object_nulls=False)["id"].dtype) == "float64"

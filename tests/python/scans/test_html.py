@@ -23,7 +23,7 @@ def shown(thing: object) -> tuple[str, list[list[str]], str]:
 
 
 def test_a_topic_shows_its_partitions_and_when_its_records_came(cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("shown", partitions=2)
+    topic = cluster.create_topic("shown", num_partitions=2)
     heads = ["partition", "from", "to", "records", "size", "leader", "in sync"]
     assert shown(topic)[1:] == ([heads, *([str(p), "0", "0", "0", "0 bytes", "1", "1"] for p in range(2))], "")
     with cluster.producer() as producer:
@@ -67,7 +67,7 @@ def test_a_cluster_shows_its_topics() -> None:
     with sl.Cluster() as cluster:
         assert shown(cluster) == (repr(cluster), [], "")
         for number in range(22):
-            cluster.create_topic(f"t{number:02}", partitions=3)
+            cluster.create_topic(f"t{number:02}", num_partitions=3)
         with cluster.producer() as producer:
             producer.send("t01", "v")
         size = f"{cluster.topic('t01').size} bytes"
@@ -107,7 +107,7 @@ def test_a_group_shows_its_members(cluster: sl.Cluster, topic: sl.Topic) -> None
 
 
 def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("lagging", partitions=3)
+    topic = cluster.create_topic("lagging", num_partitions=3)
     with cluster.producer() as producer:
         for number in range(1500):
             producer.send(topic.name, str(number), partition=number % 2)
@@ -201,7 +201,7 @@ def test_a_repr_gives_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_topics_and_scans_show_rows_and_types(twenty: sl.Topic) -> None:
-    scan = twenty.scan(value="json", columns=["n", "to"])
+    scan = twenty.scan(value_format="json", columns=["n", "to"])
     for thing in (twenty, scan, scan.head()):
         html = thing._repr_html_()
         assert "<td>int64</td><td>string</td>" in html

@@ -37,7 +37,7 @@ def sent(cluster: sl.Cluster, topic: sl.Topic) -> Callable[..., sl.Topic]:
 
 
 def column(topic: sl.Topic, name: str = "a", **options: object) -> list[object]:
-    values: list[object] = topic.scan(value="json", **options).to_pyarrow()[name].to_pylist()
+    values: list[object] = topic.scan(value_format="json", **options).to_pyarrow()[name].to_pylist()
     return values
 
 
@@ -63,9 +63,9 @@ def test_late_values_are_read_as_they_were_sent(
     # The late value is not in any sample: samples are taken at the beginning, in the middle and at the end.
     values = [f'{{"a":{early}}}'] * MANY
     topic = sent(*values[:500], f'{{"a":{late}}}', *values[500:])
-    for read in (column(topic), topic.scan(value="json").to_polars()["a"].to_list()):
+    for read in (column(topic), topic.scan(value_format="json").to_polars()["a"].to_list()):
         assert repr((read[0], read[500])) == repr((first, last))
-    frame = topic.scan(value="json").to_pandas()
+    frame = topic.scan(value_format="json").to_pandas()
     assert len(frame) == MANY + 1
 
 
@@ -74,7 +74,7 @@ def test_a_new_field_is_a_column_or_one_warning(
 ) -> None:
     values = ['{"id":1,"at":{"x":1}}'] * MANY
     topic = sent(*values[:500], '{"id":2,"at":{"x":1,"y":2},"timestamp":"new"}', *values[500:])
-    scan = topic.scan(value="json", columns=["offset", "value"])
+    scan = topic.scan(value_format="json", columns=["offset", "value"])
     assert scan.columns == ["offset", "id", "at"]
     assert scan.to_pyarrow().slice(500, 1).to_pylist() == [
         {"offset": 500, "id": 2, "at": {"x": 1, "y": 2}, "timestamp": "new"}
@@ -91,8 +91,11 @@ def test_a_new_field_is_a_column_or_one_warning(
     # If columns are selected, no warning about other fields appears.
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        assert sum(batch.num_rows for batch in topic.scan(value="json", columns=["id"]).to_batches()) == MANY + 1
-    with topic.stream(start=490, value="json", max_wait=0) as stream, warnings.catch_warnings(record=True) as warned:
+        assert sum(batch.num_rows for batch in topic.scan(value_format="json", columns=["id"]).to_batches()) == MANY + 1
+    with (
+        topic.stream(start=490, value_format="json", max_wait=0) as stream,
+        warnings.catch_warnings(record=True) as warned,
+    ):
         warnings.simplefilter("always")
         rows = 0
         while rows < MANY - 489:
@@ -105,11 +108,11 @@ def test_good_records_come_before_a_bad_one(sent: Callable[..., sl.Topic]) -> No
     assert column(topic, limit=3) == [1, 1, 1]
     with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 3 of .* is not json: it is incomplete"):
         column(topic)
-    batches = topic.scan(value="json").to_batches()
+    batches = topic.scan(value_format="json").to_batches()
     assert next(batches)["a"].to_pylist() == [1, 1, 1]
     with pytest.raises(sl.errors.InvalidRecordError):
         next(batches)
-    with topic.stream(start=0, value="json", max_wait=0) as stream:
+    with topic.stream(start=0, value_format="json", max_wait=0) as stream:
         assert next(stream)["a"].to_pylist() == [1, 1, 1]
         for _ in range(2):
             with pytest.raises(sl.errors.InvalidRecordError, match="offset 3"):
@@ -121,7 +124,7 @@ def test_a_wrong_field_is_named_or_null_alone(sent: Callable[..., sl.Topic]) -> 
     schema = pa.schema([("id", pa.int64()), ("a", pa.struct([("b", pa.int8())]))])
     with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 0 of .*-0 has a\.b = 1\.5, which is not int8"):
         column(topic, schema=schema)
-    rows = topic.scan(value="json", schema=schema, errors="column", columns=["value"]).to_pyarrow().to_pylist()
+    rows = topic.scan(value_format="json", schema=schema, errors="column", columns=["value"]).to_pyarrow().to_pylist()
     assert [(row["id"], row["a"]) for row in rows] == [(1, {"b": None}), (2, {"b": 2})]
     assert rows[0]["error"]["reason"] == "a.b = 1.5, which is not int8"
     assert rows[0]["error"]["bytes"] == b'{"id":1,"a":{"b":1.5}}'
@@ -151,7 +154,7 @@ def test_a_field_in_another_encoding_is_named_or_null_alone(sent: Callable[..., 
     topic = sent('{"id":1,"city":"Oslo"}', '{"id":2,"city":"K\u00f6ln"}'.encode("latin-1"), '{"id":3,"city":"Rome"}')
     with pytest.raises(sl.errors.InvalidRecordError, match=r'offset 1 of .* has city = "K.ln", which is not UTF-8'):
         column(topic, "city")
-    rows = topic.scan(value="json", columns=["value"], errors="column").to_pyarrow().to_pylist()
+    rows = topic.scan(value_format="json", columns=["value"], errors="column").to_pyarrow().to_pylist()
     assert [(row["id"], row["city"]) for row in rows] == [(1, "Oslo"), (2, None), (3, "Rome")]
     assert rows[1]["error"]["bytes"] == '{"id":2,"city":"K\u00f6ln"}'.encode("latin-1")
 
@@ -184,15 +187,15 @@ def test_values_with_a_schema_id_are_named(sent: Callable[..., sl.Topic], data: 
 
 
 def test_a_quiet_hour_is_an_empty_table_with_the_topic_s_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    scan = topic.scan(value="json", columns=["offset", "km"])
-    for empty in (topic.scan(value="json"), scan):
+    scan = topic.scan(value_format="json", columns=["offset", "km"])
+    for empty in (topic.scan(value_format="json"), scan):
         assert (empty.to_pyarrow().num_rows, len(empty.to_pandas()), empty.to_polars().height) == (0, 0, 0)
     assert scan.columns == ["offset", "km"]
     with cluster.producer() as producer:
         for hour in ("08", "11"):
             producer.send(topic.name, '{"km":2.5}', timestamp=f"2026-01-01T{hour}:30")
     for options in ({}, {"limit": 0}, {"columns": ["km"]}):
-        hour = topic.scan("2026-01-01 09:00", "2026-01-01T10:00Z", value="json", **options)
+        hour = topic.scan("2026-01-01 09:00", "2026-01-01T10:00Z", value_format="json", **options)
         for table in (hour.to_pyarrow(), hour.to_polars(), hour.to_pandas()):
             assert len(table["km"]) == 0
         assert hour.schema.field("km").type == pa.float64()
@@ -206,7 +209,7 @@ def test_a_time_may_leave_out_its_seconds(sent: Callable[..., sl.Topic], text: s
     noon = dt.datetime(2026, 1, 1, 12, tzinfo=dt.timezone.utc)
     topic = sent(f'{{"a":"{text}","b":"12:00"}}')
     schema = pa.schema([("a", pa.timestamp("us", "UTC")), ("b", pa.time32("s"))])
-    assert topic.scan(value="json", schema=schema, columns=["value"]).to_pyarrow().to_pylist() == [
+    assert topic.scan(value_format="json", schema=schema, columns=["value"]).to_pyarrow().to_pylist() == [
         {"a": noon, "b": dt.time(12)}
     ]
 
@@ -256,10 +259,10 @@ def test_uuids_with_dashes_and_byte_order_marks_are_read(sent: Callable[..., sl.
 def test_a_parquet_file_is_complete_or_what_it_was(sent: Callable[..., sl.Topic], tmp_path: Path) -> None:
     topic = sent('{"a":1}')
     file = tmp_path / "a.parquet"
-    topic.scan(value="json").write_parquet(file)
+    topic.scan(value_format="json").write_parquet(file)
     sent('{"a":')
     with pytest.raises(sl.errors.InvalidRecordError):
-        topic.scan(value="json").write_parquet(file)
+        topic.scan(value_format="json").write_parquet(file)
     assert pq.read_table(file)["a"].to_pylist() == [1]
     assert [path.name for path in tmp_path.iterdir()] == ["a.parquet"]
     buffer = io.BytesIO()
@@ -277,21 +280,21 @@ def test_a_parquet_file_is_complete_or_what_it_was(sent: Callable[..., sl.Topic]
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_a_field_called_value_can_be_named(topic: sl.Topic, put: Callable[..., None]) -> None:
     row = {"sensor": "a", "value": 3}
-    with topic.stream(value="json", columns=list(row), max_wait=0) as stream:
+    with topic.stream(value_format="json", columns=list(row), max_wait=0) as stream:
         put({**row, "timestamp": 1})
         assert stream.poll(60).to_pylist() == [row]
     assert topic.to_pyarrow(value="json", columns=list(row)).to_pylist() == [row]
-    assert topic.scan(value="json", columns=["value"]).columns == ["sensor", "value", "timestamp"]
-    every = topic.scan(value="json").columns
-    assert topic.scan(value="json", columns=every).columns == every
+    assert topic.scan(value_format="json", columns=["value"]).columns == ["sensor", "value", "timestamp"]
+    every = topic.scan(value_format="json").columns
+    assert topic.scan(value_format="json", columns=every).columns == every
 
 
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_a_field_keeps_its_prefix_only_beside_the_column_of_its_name(topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"timestamp": 1})
-    assert topic.scan(value="json", columns=["value.timestamp"]).columns == ["timestamp"]
+    assert topic.scan(value_format="json", columns=["value.timestamp"]).columns == ["timestamp"]
     both = ["timestamp", "value.timestamp"]
-    assert topic.scan(value="json", columns=both).columns == both
+    assert topic.scan(value_format="json", columns=both).columns == both
 
 
 def test_names_that_would_become_one_are_reported(topic: sl.Topic, producer: sl.Producer) -> None:
@@ -299,18 +302,18 @@ def test_names_that_would_become_one_are_reported(topic: sl.Topic, producer: sl.
         producer.send_table(topic.name, [{1: "a", "1": "b"}])
     producer.send(topic.name, {"Key": 1}).result()
     with pytest.warns(UserWarning, match="Key means the column key"):
-        topic.scan(value="json").to_duckdb()
+        topic.scan(value_format="json").to_duckdb()
 
 
 @pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [1]), ({"a": None}, {"a": True})])
 def test_a_value_that_becomes_text_is_reported(topic: sl.Topic, producer: sl.Producer, usual: Any, rare: Any) -> None:
     producer.send_table(topic.name, [{"id": n, "x": rare if n == 777 else usual} for n in range(3_000)])
     with pytest.warns(UserWarning, match="column x had no value"):
-        list(topic.scan(value="json").to_batches())
+        list(topic.scan(value_format="json").to_batches())
     with pytest.warns(UserWarning, match="column x had no value"):
-        pa.table(topic.scan(value="json"))
+        pa.table(topic.scan(value_format="json"))
     with (
-        topic.stream(777, value="json", max_wait=0) as stream,
+        topic.stream(777, value_format="json", max_wait=0) as stream,
         pytest.warns(UserWarning, match="column x"),
     ):
         next(stream)
@@ -320,13 +323,18 @@ def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Clus
     with cluster.producer() as producer:
         for n in range(4000):
             producer.send(topic.name, '{"a":1,"rare":5}' if n == 1000 else '{"a":1}')
-    scan = topic.scan(value="json")
+    scan = topic.scan(value_format="json")
     assert "rare" not in scan.columns
-    for named in (topic.scan(value="json", columns=["rare"]), scan.select(["rare"]), scan.drop("a"), scan.drop("key")):
+    for named in (
+        topic.scan(value_format="json", columns=["rare"]),
+        scan.select(["rare"]),
+        scan.drop("a"),
+        scan.drop("key"),
+    ):
         assert named.to_polars()["rare"].drop_nulls().to_list() == [5]
-    assert topic.scan(2000, value="json", columns=["rare"]).to_polars()["rare"].null_count() == 2000
+    assert topic.scan(2000, value_format="json", columns=["rare"]).to_polars()["rare"].null_count() == 2000
     with pytest.raises(ValueError, match=r'no column "other".*rare'):
-        topic.scan(value="json", columns=["other"])
+        topic.scan(value_format="json", columns=["other"])
     assert scan.to_duckdb().sum("rare").fetchall() == [(5,)]
 
 
@@ -336,4 +344,4 @@ def test_numbers_that_become_text_are_reported(topic: sl.Topic, producer: sl.Pro
     for number in ("19.99", "33.33333333333333333333333333"):
         producer.send(topic.name, f'{{"x":{place % number}}}').result()
     with pytest.warns(UserWarning, match="column x has the JSON of its values as text"):
-        getattr(topic.scan(value="json"), method)()
+        getattr(topic.scan(value_format="json"), method)()

@@ -30,7 +30,7 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
 
 def fill(client: sl.Cluster | sl.Client, count: int = 300) -> None:
     """Fill three partitions, with each codec in turn."""
-    client.create_topic("flights", partitions=3)
+    client.create_topic("flights", num_partitions=3)
     for turn, codec in enumerate(("none", "gzip", "snappy", "lz4", "zstd")):
         with client.producer(compression_type=codec, linger_ms=5) as producer:
             for n in range(turn * count // 5, (turn + 1) * count // 5):
@@ -62,7 +62,7 @@ def test_a_stopped_broker_s_topics_are_tables_as_they_were(stopped: tuple[Path, 
     assert scan.to_pyarrow() == table
     assert scan.count() == 300
     assert topic.scan(start=T0_ISO, partitions=[1]).ranges == {1: (10, 100)}
-    columns = topic.scan(value="json", columns=["offset", "carrier"], partitions=[0], end=3).to_polars()
+    columns = topic.scan(value_format="json", columns=["offset", "carrier"], partitions=[0], end=3).to_polars()
     assert columns.rows() == [(0, None), (1, "UA"), (2, "AA")]
     assert [row for part in scan.splits(4) for row in part.to_pyarrow().to_pylist()] == table.to_pylist()
     assert listing(folder) == before

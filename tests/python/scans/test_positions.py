@@ -55,7 +55,7 @@ def test_a_scan_between_times_has_exactly_their_rows(
     for source in (topic, client.topic(topic.name)):
         for first, last in [(2, 3), (0, 1), (5, 9), (4, 4), (6, 2), (None, 3), (6, None)]:
             start, end = "earliest" if first is None else day(first), "latest" if last is None else day(last)
-            scan = source.scan(start, end, value="json")
+            scan = source.scan(start, end, value_format="json")
             right = [n for n, number in enumerate(days) if (first or 0) <= number < (last or 9)]
             assert (sorted(scan.to_polars()["n"]), scan.count()) == (right, len(right))
     scan = topic.scan(day(2), day(3))
@@ -155,7 +155,7 @@ def test_head_and_tail_have_the_first_and_the_newest_rows(twenty: sl.Topic) -> N
     assert twenty.head(3, value="json").to_polars()["n"].to_list() == [0, 2, 4]
     for rows in (0, 1, 3, 13, 99):
         assert sorted(twenty.tail(rows, value="json").to_polars()["n"]) == list(range(max(20 - rows, 0), 20))
-    assert twenty.scan(value="json", limit=7).tail(2).to_polars()["n"].to_list() == [10, 12]
+    assert twenty.scan(value_format="json", limit=7).tail(2).to_polars()["n"].to_list() == [10, 12]
     with pytest.raises(ValueError, match="rows is -1"):
         twenty.head(-1)
 
@@ -232,7 +232,7 @@ def test_positions_never_go_back(cluster: sl.Cluster, topic: sl.Topic, producer:
         other.send(topic.name, "b").result()
         producer.send(topic.name, "c").result()
         assert topic.scan([3]).positions == topic.stream([3]).positions == {0: 3}
-        topic.scan(nightly, isolation="read_uncommitted").commit()
+        topic.scan(nightly, isolation_level="read_uncommitted").commit()
         for scan in (topic.scan(nightly), older):
             scan.commit()
             assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
@@ -252,7 +252,7 @@ def test_offsets_are_not_committed_for_a_topic_that_was_created_again(
 @pytest.mark.parametrize("group_id", [None, "later"])
 def test_a_stream_waits_for_its_start_time(topic: sl.Topic, producer: sl.Producer, group_id: str | None) -> None:
     start = np.datetime64(MILLIS + 5, "ms")
-    with topic.stream(start, value="json", headers=False, max_wait=0, group_id=group_id) as stream:
+    with topic.stream(start, value_format="json", headers=False, max_wait=0, group_id=group_id) as stream:
         producer.send_table(topic.name, [{"n": n, "at": MILLIS + n} for n in (0, 9, 1)], timestamp="at")
         batch = next(stream)
         assert (batch["n"].to_pylist(), "headers" in batch.schema.names) == ([9, 1], False)

@@ -16,7 +16,7 @@ import strandline as sl
 @pytest.fixture(scope="module")
 def numbers(cluster: sl.Cluster) -> sl.Topic:
     """Two partitions with fifty records each, and one batch per record."""
-    topic = cluster.create_topic("progress", partitions=2)
+    topic = cluster.create_topic("progress", num_partitions=2)
     with cluster.producer(batch_size=0) as producer:
         for n in range(100):
             producer.send("progress", str(n), partition=n % 2)

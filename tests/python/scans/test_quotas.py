@@ -35,5 +35,7 @@ def test_a_quota_makes_tables_slower_and_does_not_fail_them() -> None:
         for key in ("consumer_byte_rate", "producer_byte_rate"):
             set_quota(cluster.bootstrap_servers, key)
         with client.producer(delivery_timeout_ms=3000, max_block_ms=2500, buffer_memory=1_000_000, linger_ms=0) as slow:
-            sent = slow.send_table("copy", client.topic("texts").scan(value="utf8", columns=["value"]), value="value")
+            sent = slow.send_table(
+                "copy", client.topic("texts").scan(value_format="utf8", columns=["value"]), value="value"
+            )
         assert (sent.rows, sent.failed) == (len(rows), [])

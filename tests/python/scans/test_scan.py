@@ -23,7 +23,7 @@ LONG = "a value that is longer than a view holds by itself"
 @pytest.fixture(scope="module")
 def numbers(cluster: sl.Cluster) -> sl.Topic:
     """Three partitions with a hundred records each, with timestamps a second apart."""
-    topic = cluster.create_topic("scan-numbers", partitions=3)
+    topic = cluster.create_topic("scan-numbers", num_partitions=3)
     with cluster.producer(compression_type="lz4", linger_ms=1) as producer:
         for n in range(300):
             headers = {"n": str(n).encode()} if n % 2 else None
@@ -43,7 +43,7 @@ def either(request: pytest.FixtureRequest, cluster: sl.Cluster, numbers: sl.Topi
 
 
 def test_a_table_has_every_record_with_all_fields(either: sl.Topic) -> None:
-    scan = either.scan(key="utf8")
+    scan = either.scan(key_format="utf8")
     table = scan.to_pyarrow()
     assert table.schema == scan.schema
     assert [(field.name, str(field.type)) for field in table.schema] == [
@@ -65,7 +65,7 @@ def test_a_table_has_every_record_with_all_fields(either: sl.Topic) -> None:
 
 
 def test_each_library_sees_the_same(either: sl.Topic) -> None:
-    scan = either.scan(value="utf8", columns=["offset", "value"], partitions=[1])
+    scan = either.scan(value_format="utf8", columns=["offset", "value"], partitions=[1])
     expected = scan.to_pyarrow().to_pydict()
     assert len(expected["offset"]) == 100
     assert scan.to_polars().to_dict(as_series=False) == expected
@@ -142,12 +142,12 @@ def test_an_undecodable_key_is_an_error_or_null(either: sl.Topic) -> None:
     with pytest.raises(
         sl.errors.InvalidRecordError, match="the key of the record at offset 0 of scan-numbers-0 is not int64"
     ):
-        either.scan(key="int64").to_pyarrow()
-    assert either.scan(key="int64", errors="null", columns=["key"]).to_pyarrow().column(0).null_count == 300
+        either.scan(key_format="int64").to_pyarrow()
+    assert either.scan(key_format="int64", errors="null", columns=["key"]).to_pyarrow().column(0).null_count == 300
 
 
 def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
-    scan = numbers.scan(columns={"at": "timestamp", "id": "key"}, key="utf8", limit=2)
+    scan = numbers.scan(columns={"at": "timestamp", "id": "key"}, key_format="utf8", limit=2)
     assert scan.columns == ["at", "id"]
     assert scan.to_polars().get_column("id").to_list() == ["k0", "k3"]
     assert scan.select(["id"]).columns == ["id"]
@@ -156,7 +156,7 @@ def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
 
 
 def test_a_filter_bounds_what_is_read_and_is_exact(either: sl.Topic) -> None:
-    scan = either.scan(key="utf8")
+    scan = either.scan(key_format="utf8")
     table = scan.to_pyarrow()
     moment = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.timezone.utc)
     stamp = pa.scalar(moment, pa.timestamp("ms", "UTC"))
@@ -218,7 +218,7 @@ def test_a_snapshot_stays_the_same_or_reports_deleted_records(
         for n in range(10):
             producer.send(topic.name, f"{LONG} {n}")
         producer.flush()
-        scan = topic.scan(columns=["value"], value="utf8")
+        scan = topic.scan(columns=["value"], value_format="utf8")
         producer.send(topic.name, "later").result()
     assert scan.to_pyarrow().num_rows == scan.count() == 10
     kept = scan.to_polars()
@@ -270,10 +270,10 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
 def test_json_becomes_columns_with_types_that_are_inferred_or_given(flights: sl.Topic) -> None:
     # A field with the name of a record's column is called `value.NAME`.
     names = ["partition", "offset", "timestamp", "key", "carrier", "delay", "tags", "value.key", "headers"]
-    assert flights.scan(value="json").columns == names
-    assert flights.scan(value="json", columns=["value"]).columns == ["carrier", "delay", "tags", "key"]
+    assert flights.scan(value_format="json").columns == names
+    assert flights.scan(value_format="json", columns=["value"]).columns == ["carrier", "delay", "tags", "key"]
     columns = ["offset", "carrier", "delay", "tags", "value.key"]
-    table = flights.scan(value="json", columns=columns, errors="null").to_pyarrow()
+    table = flights.scan(value_format="json", columns=columns, errors="null").to_pyarrow()
     assert table.to_pydict() == {
         "offset": [0, 1, 2, 3],
         "carrier": ["UA", None, None, "AA"],
@@ -282,7 +282,7 @@ def test_json_becomes_columns_with_types_that_are_inferred_or_given(flights: sl.
         "key": [None, None, None, 1],
     }
     schema = pa.schema([("delay", pa.decimal128(10, 2)), ("when", pa.timestamp("ms")), ("carrier", pa.string())])
-    scan = flights.scan(value="json", schema=schema, columns=["value"], errors="column")
+    scan = flights.scan(value_format="json", schema=schema, columns=["value"], errors="column")
     assert scan.columns == ["delay", "when", "carrier", "error"]
     assert [str(field.type) for field in scan.schema][:3] == ["decimal128(10, 2)", "timestamp[ms]", "string"]
     rows = scan.to_pyarrow().to_pylist()
@@ -293,13 +293,13 @@ def test_json_becomes_columns_with_types_that_are_inferred_or_given(flights: sl.
 
 def test_invalid_json_is_an_error(flights: sl.Topic) -> None:
     schema = pa.schema([("carrier", pa.string())])
-    scan = flights.scan(value="json", schema=schema)
+    scan = flights.scan(value_format="json", schema=schema)
     with pytest.raises(
         sl.errors.InvalidRecordError, match=r"the value of the record at offset 1 .* is not json: it is incomplete"
     ):
         scan.to_polars()
     with pytest.raises(TypeError, match=r"schema is dict: it must be a pyarrow\.Schema"):
-        flights.scan(value="json", schema={"carrier": "utf8"})
+        flights.scan(value_format="json", schema={"carrier": "utf8"})
     with pytest.raises(ValueError, match='value is "binary"'):
         flights.scan(schema=schema)
 
@@ -308,7 +308,11 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
     with cluster.producer() as producer:
         producer.send(topic.name, "with", headers={"h": b"1"})
         producer.send(topic.name, "without")
-    for scan in (numbers.scan(key="utf8", value="utf8"), topic.scan(), topic.scan(columns={"h": "headers"})):
+    for scan in (
+        numbers.scan(key_format="utf8", value_format="utf8"),
+        topic.scan(),
+        topic.scan(columns={"h": "headers"}),
+    ):
         theirs, ours = scan.to_pyarrow().to_pandas(), scan.to_pandas()
         assert list(ours.columns) == list(theirs.columns)
         assert list(ours.dtypes) == list(theirs.dtypes)
@@ -320,8 +324,8 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
 
 
 def test_a_frame_without_headers_is_written_and_deduplicated(twenty: sl.Topic) -> None:
-    whole = twenty.scan(key="utf8", value="json")
-    for scan in (twenty.scan(key="utf8", value="json", headers=False), whole.drop("headers")):
+    whole = twenty.scan(key_format="utf8", value_format="json")
+    for scan in (twenty.scan(key_format="utf8", value_format="json", headers=False), whole.drop("headers")):
         assert scan.to_polars().write_csv().startswith("partition,offset,timestamp,key,n,to\n")
         assert len(scan.to_pandas().drop_duplicates()) == 20
     with pytest.raises(ValueError, match='no column "header"'):

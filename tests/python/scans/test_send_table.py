@@ -150,7 +150,7 @@ def test_a_scan_is_copied_exactly(
 def test_numbers_are_read_back_as_they_were(producer: sl.Producer, topic: sl.Topic) -> None:
     table = pa.table({"id": pa.array([1, -2, 2**62, None]), "x": pa.array([0.5, -1e300, float("inf"), None])})
     producer.send_table(topic.name, table, key="id", value="x")
-    found = topic.scan(key="int64", value="float64", columns=["key", "value"]).to_pyarrow()
+    found = topic.scan(key_format="int64", value_format="float64", columns=["key", "value"]).to_pyarrow()
     assert found.rename_columns(["id", "x"]).to_pydict() == table.to_pydict()
 
 
@@ -170,7 +170,7 @@ def test_key_and_value_may_be_objects_of_some_columns(producer: sl.Producer, top
     assert row["key"] == '{"b":1,"a":"x"}'
     assert row["value"] == '{"deep":{"list":[1,null],"word":"w"},"at":"2013-01-01T10:00:00Z"}'
     assert row["timestamp"] == moment
-    found = topic.scan(value="json", columns=["at", "deep"]).to_pyarrow().to_pylist()
+    found = topic.scan(value_format="json", columns=["at", "deep"]).to_pyarrow().to_pylist()
     assert found == [{"at": "2013-01-01T10:00:00Z", "deep": {"list": [1, None], "word": "w"}}]
 
 
@@ -196,7 +196,7 @@ def test_many_rows_keep_their_order_in_each_partition(
     table = pa.table({"n": pa.array(range(count)), "v": pa.array([f"value {n}" for n in range(count)])})
     sent = producer.send_table(topic.name, table, key="n", value="v")
     assert (sent.rows, sent.failed) == (count, [])
-    found = topic.scan(key="int64", value="utf8").to_pyarrow()
+    found = topic.scan(key_format="int64", value_format="utf8").to_pyarrow()
     assert found.num_rows == count
     for partition, part in sent.partitions.items():
         rows = found.filter(pc.equal(found["partition"], partition))
@@ -231,7 +231,7 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
 ) -> None:
     values = [f"{number:01000}" for number in range(8_000)]
     with sl.Cluster() as cluster:
-        topic, broker = cluster.create_topic("large", partitions=1, **of_topic), cluster.brokers[0]
+        topic, broker = cluster.create_topic("large", num_partitions=1, **of_topic), cluster.brokers[0]
         if not may_describe:
             broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
         broker.record_requests()
@@ -247,7 +247,7 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
 def test_the_batches_of_a_large_table_fit_the_requests_that_its_broker_takes(acks: Any) -> None:
     values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster(socket_request_max_bytes=200_000) as cluster:
-        topic = cluster.create_topic("large", partitions=1)
+        topic = cluster.create_topic("large", num_partitions=1)
         with cluster.producer(acks=acks, buffer_memory=2 << 20, linger_ms=10_000) as producer:
             assert not producer.send_table(topic.name, pa.table({"v": values}), value="v").failed
             # With `acks` 0 there is no answer to wait for.
@@ -257,7 +257,7 @@ def test_the_batches_of_a_large_table_fit_the_requests_that_its_broker_takes(ack
 
 def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
     with sl.Cluster(brokers=3) as cluster:
-        topic = cluster.create_topic("large", partitions=1, replication_factor=3)
+        topic = cluster.create_topic("large", num_partitions=1, replication_factor=3)
         leader = cluster.brokers[cluster.wait_leader("large")]
         cluster.brokers[(leader.id + 1) % 3].stop()
         leader.record_requests()
@@ -301,7 +301,7 @@ def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topi
 def test_rows_that_compress_less_than_those_before_still_fit(settings: dict[str, Any]) -> None:
     values = [b"x" * 1000] * 12_000 + [random.Random(number).randbytes(1000) for number in range(3_000)]
     with sl.Cluster() as cluster:
-        topic = cluster.create_topic("large", partitions=1)
+        topic = cluster.create_topic("large", num_partitions=1)
         with cluster.producer(compression_type="lz4", buffer_memory=2 << 20, linger_ms=10_000, **settings) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:

@@ -19,7 +19,7 @@ from support.workers import read_by_workers, three_workers
 @pytest.fixture(scope="module")
 def flights(cluster: sl.Cluster) -> sl.Topic:
     """Three partitions of different lengths, with JSON values."""
-    topic = cluster.create_topic("splits-flights", partitions=3)
+    topic = cluster.create_topic("splits-flights", num_partitions=3)
     with cluster.producer(compression_type="zstd", linger_ms=1) as producer:
         for n in range(600):
             partition = 0 if n < 30 else 1 + n % 2
@@ -72,7 +72,7 @@ def test_a_pickled_scan_returns_the_same_rows(
 
 
 def test_parts_are_about_equal_and_are_read_elsewhere(flights: sl.Topic, elsewhere: ProcessPoolExecutor) -> None:
-    scan = flights.scan(value="utf8")
+    scan = flights.scan(value_format="utf8")
     expected = scan.to_pyarrow().to_pylist()
     for count in (1, 2, 4, 7):
         parts = scan.splits(count)
@@ -97,7 +97,7 @@ def test_a_pickled_scan_keeps_its_offsets(
         for n in range(10):
             producer.send(topic.name, str(n))
         producer.flush()
-        scan = topic.scan(columns=["value"], value="utf8")
+        scan = topic.scan(columns=["value"], value_format="utf8")
         producer.send(topic.name, "later").result()
     assert rows([scan], elsewhere) == [{"value": str(n)} for n in range(10)]
     cluster.admin().delete_records({(topic.name, 0): 4})
@@ -127,7 +127,7 @@ def test_a_data_dir_is_read_from_its_path(tmp_path: Path, elsewhere: ProcessPool
     with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
         for n in range(6):
             producer.send("kept", str(n))
-    scan = sl.open_log(tmp_path).topic("kept").scan(value="utf8", columns=["value"])
+    scan = sl.open_log(tmp_path).topic("kept").scan(value_format="utf8", columns=["value"])
     assert rows(scan.splits(3), elsewhere) == [{"value": str(n)} for n in range(6)]
 
 
@@ -156,7 +156,7 @@ def test_a_copy_is_the_scan_itself(flights: sl.Topic) -> None:
 
 
 def test_three_workers_of_dask_read_what_one_reads(flights: sl.Topic) -> None:
-    scan = flights.scan(value="json")
+    scan = flights.scan(value_format="json")
     with three_workers() as client:
         processes, tables = read_by_workers(client, scan.splits(7))
         mean = client.submit(lambda whole: whole.to_polars()["delay"].mean(), scan).result()

@@ -38,7 +38,7 @@ def follow(topic: sl.Topic, **options: object) -> sl.Stream:
 
 
 def committed(cluster: sl.Cluster, group: str) -> dict[int, int]:
-    return {name.partition: at.offset for name, at in cluster.admin().list_offsets(group).items()}
+    return {name.partition: at.offset for name, at in cluster.admin().committed_offsets(group).items()}
 
 
 def test_batches_arrive_as_records_do(topic: sl.Topic, producer: sl.Producer) -> None:
@@ -114,7 +114,7 @@ def test_it_starts_at_the_given_position_and_reads_the_given_partitions(
 
 def test_json_fields_are_inferred_from_existing_records(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, '{"carrier": "UA", "delay": 2.5}')
-    with topic.stream(value="json", columns=["offset", "value"], max_wait=0) as stream:
+    with topic.stream(value_format="json", columns=["offset", "value"], max_wait=0) as stream:
         send(producer, topic, '{"carrier": "AA", "delay": 1}')
         assert next(stream).to_pylist() == [{"offset": 1, "carrier": "AA", "delay": 1.0}]
 
@@ -350,7 +350,7 @@ def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
 def test_a_stream_of_an_empty_topic_waits_for_its_fields(
     cluster: sl.Cluster, topic: sl.Topic, columns: list[str] | None
 ) -> None:
-    with topic.stream(value="json", columns=columns, max_wait=0) as stream, cluster.producer() as producer:
+    with topic.stream(value_format="json", columns=columns, max_wait=0) as stream, cluster.producer() as producer:
         assert stream.poll(0) is None
         for number in range(2):
             producer.send(topic.name, {"a": "x", "b": number}).result()
@@ -361,7 +361,7 @@ def test_a_stream_of_an_empty_topic_waits_for_its_fields(
 
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Callable[..., None]) -> None:
-    with topic.stream(value="json", columns=["a"], max_wait=0) as stream:
+    with topic.stream(value_format="json", columns=["a"], max_wait=0) as stream:
         for value in ({"b": 1}, {"a": 2}):
             put(value)
             assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
@@ -369,7 +369,7 @@ def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Ca
 
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Callable[..., None]) -> None:
-    with topic.stream(value="json", columns=["a", "b"], max_wait=0) as stream:
+    with topic.stream(value_format="json", columns=["a", "b"], max_wait=0) as stream:
         put({"b": 1})
         stream.poll(60)
         put({"a": 2})

@@ -57,13 +57,13 @@ def test_a_stream_that_cannot_be_exactly_once_is_refused(cluster: sl.Cluster, op
 
 
 def test_pause_and_seek_lose_no_row(cluster: sl.Cluster) -> None:
-    topic = cluster.create_topic("steered", partitions=2)
+    topic = cluster.create_topic("steered", num_partitions=2)
     send(cluster, [0, 1, 2], 0, topic.name)
     send(cluster, [10, 11], 1, topic.name)
     with topic.stream("earliest", **OPTIONS) as stream:
         stream.pause([0])
         assert (take(stream, 2), stream.poll(0.05), stream.paused()) == ([10, 11], None, [0])
-        assert (stream.positions, stream.end_offsets()) == ({0: 0, 1: 2}, {0: 3, 1: 2})
+        assert (stream.positions, stream.latest_offsets()) == ({0: 0, 1: 2}, {0: 3, 1: 2})
         stream.resume()
         assert take(stream, 3) == [0, 1, 2]
         stream.seek(json.loads(json.dumps({0: 1})))
@@ -73,7 +73,7 @@ def test_pause_and_seek_lose_no_row(cluster: sl.Cluster) -> None:
 
 
 def test_callbacks_can_seek_and_commit(cluster: sl.Cluster) -> None:
-    topic, seen = cluster.create_topic("called", partitions=2), []
+    topic, seen = cluster.create_topic("called", num_partitions=2), []
     for partition in range(2):
         send(cluster, [0, 1], partition, topic.name)
 
@@ -107,7 +107,7 @@ def test_merged_streams_take_turns_until_all_are_closed(cluster: sl.Cluster) -> 
     found: dict[str, list[int]] = {"busy": [], "calm": []}
     for stream, batch in sl.merge(*streams):
         found[stream.topic] += batch["ts"].to_pylist()
-        if stream.positions == stream.end_offsets():
+        if stream.positions == stream.latest_offsets():
             stream.close()
     assert found == {"busy": list(range(500)), "calm": [7]}
 
@@ -122,10 +122,10 @@ def test_tombstones_and_nan_are_written_and_read(cluster: sl.Cluster) -> None:
             producer.send_table("marked", rows, tombstones="x")
     topic = cluster.topic("marked")
     assert topic.to_pyarrow()["value"].to_pylist() == [b'{"x":Infinity}', None, b'{"x":null}', b'{"x":NaN}']
-    scan = pickle.loads(pickle.dumps(topic.scan(value="json", columns=["x"], tombstones="gone")))
+    scan = pickle.loads(pickle.dumps(topic.scan(value_format="json", columns=["x"], tombstones="gone")))
     expected = "{'x': [inf, None, None, nan], 'gone': [False, True, False, False]}"
     assert str(scan.to_pyarrow().to_pydict()) == expected
-    with topic.stream("earliest", value="json", columns=["x"], tombstones="gone", batch_rows=4) as stream:
+    with topic.stream("earliest", value_format="json", columns=["x"], tombstones="gone", batch_rows=4) as stream:
         assert str(next(stream).to_pydict()) == expected
 
 

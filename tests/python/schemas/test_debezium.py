@@ -23,7 +23,7 @@ def change(after: Any, op: str = "c", **more: Any) -> dict[str, Any]:
 def test_changes_with_schemas_and_no_registry_are_no_rows_of_nulls(topic: Subject) -> None:
     topic.send_avro(record("Envelope", after=record("Row", id="int"), op="string"), change({"id": 1}))
     with sl.connect(topic.cluster.bootstrap_servers) as client, pytest.raises(sl.KafkaError, match="schema_registry="):
-        client.topic(topic.topic).scan(value="debezium", errors="null")
+        client.topic(topic.topic).scan(value_format="debezium", errors="null")
 
 
 CONNECT = [

@@ -229,7 +229,7 @@ def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
             read()
     url = f"{topic.cluster.schema_registry_url}/contexts/{other}"
     with sl.connect(topic.cluster.bootstrap_servers, schema_registry=url) as client:
-        assert client.topic(topic.topic).scan(value="schema").to_polars()["cents"].to_list() == [5]
+        assert client.topic(topic.topic).scan(value_format="schema").to_polars()["cents"].to_list() == [5]
 
 
 def test_branches_that_look_the_same_in_json_have_their_names(topic: Subject) -> None:

@@ -260,7 +260,7 @@ def test_a_scan_fits_the_schema_of_the_columns_that_it_shows(topic: Subject) -> 
         topic.producer.send(source, {"a": number} | ({"no name of Avro": 1} if number == 2_500 else {}))
     topic.producer.flush()
     with pytest.warns(UserWarning, match="no name of Avro"):
-        assert len(sent(topic, "avro", source.scan(value="json", columns=["value"]))) == 9_000
+        assert len(sent(topic, "avro", source.scan(value_format="json", columns=["value"]))) == 9_000
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])

@@ -74,7 +74,7 @@ def read(cluster: sl.Cluster, url: str, **settings: Any) -> list[Any]:
     """Return the values of the topic; records that cannot be read are null."""
     settings = {"url": url, "retries.wait.ms": 1, **{key.replace("_", "."): value for key, value in settings.items()}}
     with sl.connect(cluster.bootstrap_servers, schema_registry=settings) as client:
-        return list(client.topic("rows").scan(value="schema", errors="null").to_pyarrow()["n"].to_pylist())
+        return list(client.topic("rows").scan(value_format="schema", errors="null").to_pyarrow()["n"].to_pylist())
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
         producer.send_table("rows", pa.table({"n": [7]}), value_format="avro")
         settings = {"url": cluster.schema_registry_url, "proxy": serve(proxy)}
         with sl.connect(config=cluster.client_config(), schema_registry=settings) as client:
-            assert client.topic("rows").scan(value="schema").to_pyarrow()["n"].to_pylist() == [7]
+            assert client.topic("rows").scan(value_format="schema").to_pyarrow()["n"].to_pylist() == [7]
     assert set(tunnels) == {"CONNECT"}
 
 

@@ -53,7 +53,7 @@ def test_a_frame_is_sent_with_a_schema(cluster: sl.Cluster, registry: SchemaRegi
         assert (sent.rows, sent.failed) == (2, [])
         rows = (
             cluster.topic("sent")
-            .scan(key="int64", value="schema", columns=["key", "price", "at", "tags", "to"])
+            .scan(key_format="int64", value_format="schema", columns=["key", "price", "at", "tags", "to"])
             .to_polars()
         )
         assert rows.rows() == frame.rows()
@@ -104,7 +104,7 @@ def test_a_frame_is_sent_as_json_with_a_schema(cluster: sl.Cluster, registry: Sc
         assert registry.get_versions("as-json-value") == [1, 2]
         with pytest.raises(sl.errors.SchemaRegistryError, match="incompatible"):
             send(pl.DataFrame({"price": [True]}))
-        rows = cluster.topic("as-json").scan(value="schema", columns=["price", "day", "note"]).to_polars()
+        rows = cluster.topic("as-json").scan(value_format="schema", columns=["price", "day", "note"]).to_polars()
         assert rows.rows()[-1] == (None, None, "x")
         # A single column is the value itself.
         assert producer.send_table("alone", frame, value="id", value_format="json-schema").rows == 2
@@ -165,7 +165,7 @@ def test_a_frame_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegist
             "to": {"city": "x", "floor": "0"},
         }
         assert second == {"id": "-2", "to": {}}
-        rows = cluster.topic("as-protobuf").scan(value="schema", columns=frame.columns).to_polars()
+        rows = cluster.topic("as-protobuf").scan(value_format="schema", columns=frame.columns).to_polars()
         assert rows.rows() == frame.rows()
         # The same columns, or some of them, fit into the schema that is there. Others are added to it.
         assert send(frame.select("price", "id"))[2:] == [{"id": "1", "price": 1.5}, {"id": "-2"}]

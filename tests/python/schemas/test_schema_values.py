@@ -98,36 +98,36 @@ def test_logical_types_and_nested_values(cluster: sl.Cluster, send: Send) -> Non
         "raw": b"\0\xff",
     }
     topic = cluster.topic(send(schema, order, {**order, "to": None, "either": 5, "tags": []}))
-    table = topic.scan(value="schema").to_pyarrow()
+    table = topic.scan(value_format="schema").to_pyarrow()
     first, second = table.select(list(order)).to_pylist()
     assert first == {**order, "counts": [("x", 1)], "either": {"int": None, "string": "text"}}
     assert (second["to"], second["either"], second["tags"]) == (None, {"int": 5, "string": None}, [])
     assert table.schema.field("price").type == pa.decimal128(10, 2)
-    frame = topic.scan(value="schema", columns=["id", "price", "to"]).to_polars()
+    frame = topic.scan(value_format="schema", columns=["id", "price", "to"]).to_polars()
     assert frame.schema == pl.Schema({"id": pl.Int64, "price": pl.Decimal(10, 2), "to": pl.Struct({"city": pl.String})})
-    assert topic.scan(value="schema").to_pandas()["id"].tolist() == [1, 1]
+    assert topic.scan(value_format="schema").to_pandas()["id"].tolist() == [1, 1]
 
 
 def test_versions_of_a_schema_become_one_table(cluster: sl.Cluster, send: Send) -> None:
     send(record(("id", "int"), ("old", "string", "")), {"id": 1, "old": "x"})
     topic = cluster.topic(send(record(("id", "long"), ("new", ["null", "string"], None)), {"id": 2**40, "new": "y"}))
-    rows = topic.scan(value="schema", columns=["id", "new", "old"]).to_polars().rows()
+    rows = topic.scan(value_format="schema", columns=["id", "new", "old"]).to_polars().rows()
     assert rows == [(1, None, "x"), (2**40, "y", None)]
 
 
 def test_fields_that_come_later_are_columns_too(cluster: sl.Cluster, send: Send) -> None:
     topic = cluster.topic(send(record(("id", "int")), *({"id": number} for number in range(3000))))
-    scan = topic.scan(value="schema")
+    scan = topic.scan(value_format="schema")
     send(record(("id", "int"), ("note", "string", "")), {"id": 0, "note": "late"})
     assert scan.to_polars()["id"].len() == 3000
-    assert topic.scan(value="schema").to_polars()["note"].null_count() == 3000
+    assert topic.scan(value_format="schema").to_polars()["note"].null_count() == 3000
 
 
 def test_the_id_may_be_in_a_header_and_the_subject_a_record_name(cluster: sl.Cluster, send: Send) -> None:
     schema = record(("id", "int"))
     send(schema, {"id": 1}, schema_id_serializer=header_schema_id_serializer)
     topic = cluster.topic(send(schema, {"id": 2}, subject_name_strategy=record_subject_name_strategy))
-    assert topic.scan(value="schema", columns=["id"]).to_polars()["id"].to_list() == [1, 2]
+    assert topic.scan(value_format="schema", columns=["id"]).to_polars()["id"].to_list() == [1, 2]
 
 
 def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) -> None:
@@ -137,8 +137,8 @@ def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) ->
             producer.send(name, value).result()
     topic = cluster.topic(name)
     with pytest.raises(sl.KafkaError, match=rf"offset 1 of {name}-0 .* does not begin with the id of a schema"):
-        topic.scan(value="schema").to_polars()
-    rows = topic.scan(value="schema", errors="column", columns=["id"]).to_pyarrow().to_pylist()
+        topic.scan(value_format="schema").to_polars()
+    rows = topic.scan(value_format="schema", errors="column", columns=["id"]).to_pyarrow().to_pylist()
     assert [row["id"] for row in rows] == ["a", None, None, None, None]
     assert "Schema 2130706432 not found" in rows[3]["error"]["reason"]
     assert rows[4]["error"] is None
@@ -146,7 +146,7 @@ def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) ->
 
 def test_values_that_are_no_records(cluster: sl.Cluster, send: Send) -> None:
     topic = cluster.topic(send('"string"', "a", "b"))
-    assert topic.scan(value="schema", columns=["value"]).to_polars()["value"].to_list() == ["a", "b"]
+    assert topic.scan(value_format="schema", columns=["value"]).to_polars()["value"].to_list() == ["a", "b"]
 
 
 def test_json_schema_gives_types(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
@@ -163,7 +163,7 @@ def test_json_schema_gives_types(cluster: sl.Cluster, registry: SchemaRegistryCl
     with cluster.producer() as producer:
         for value in ({"id": 1, "price": 2, "tags": ["a"]}, {"id": 2, "price": None}):
             producer.send("json-orders", serializer(value, SerializationContext("json-orders", MessageField.VALUE)))
-    frame = cluster.topic("json-orders").scan(value="schema", columns=["id", "price", "tags"]).to_polars()
+    frame = cluster.topic("json-orders").scan(value_format="schema", columns=["id", "price", "tags"]).to_polars()
     assert frame.schema == pl.Schema({"id": pl.Int64, "price": pl.Float64, "tags": pl.List(pl.String)})
     assert frame.rows() == [(1, 2.0, ["a"]), (2, None, None)]
 
@@ -211,7 +211,7 @@ def test_protobuf_messages_are_columns(cluster: sl.Cluster, registry: SchemaRegi
     with cluster.producer() as producer:
         for value in (first, order()):
             producer.send("protobuf", serializer(value, SerializationContext("protobuf", MessageField.VALUE)))
-    table = cluster.topic("protobuf").scan(value="schema").to_pyarrow()
+    table = cluster.topic("protobuf").scan(value_format="schema").to_pyarrow()
     names = ["id", "state", "sizes", "counts", "card", "cash", "note"]
     assert table.select(names).to_pylist() == [
         {
@@ -245,7 +245,7 @@ def test_changes_of_debezium(cluster: sl.Cluster, send: Send) -> None:
     topic = cluster.topic(
         send(envelope, *({"op": op, "before": old, "after": new, "source": source} for op, old, new in changes))
     )
-    frame = topic.scan(value="debezium", columns=["id", "name", "op", "source_time"]).to_polars()
+    frame = topic.scan(value_format="debezium", columns=["id", "name", "op", "source_time"]).to_polars()
     moment = datetime.datetime(2013, 1, 1, 5, 15, tzinfo=UTC)
     assert frame.rows() == [(1, "Ann", "c", moment), (1, "Eve", "u", moment), (1, "Eve", "d", moment)]
 
@@ -261,12 +261,12 @@ def test_changes_in_json_need_no_registry(cluster: sl.Cluster) -> None:
             producer.send("json-changes", json.dumps(change))
         producer.send("json-changes", None, key="a tombstone")
     with sl.connect(cluster.bootstrap_servers) as client:
-        frame = client.topic("json-changes").scan(value="debezium", columns=["id", "name", "op", "source_time"])
+        frame = client.topic("json-changes").scan(value_format="debezium", columns=["id", "name", "op", "source_time"])
         moment = datetime.datetime(2013, 1, 1, 5, 15, tzinfo=UTC)
         expected = [(1, "Ann", "c", moment), (1, "Ann", "d", moment), (None, None, None, None)]
         assert frame.to_polars().rows() == expected
         with pytest.raises(sl.errors.InvalidRequestError, match="schema_registry="):
-            client.topic("json-changes").scan(value="schema")
+            client.topic("json-changes").scan(value_format="schema")
 
 
 def test_keys_have_schemas_too(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
@@ -277,7 +277,7 @@ def test_keys_have_schemas_too(cluster: sl.Cluster, registry: SchemaRegistryClie
             context = [SerializationContext("keyed", field) for field in (MessageField.KEY, MessageField.VALUE)]
             producer.send("keyed", value({"price": number / 2}, context[1]), key=key({"id": number}, context[0]))
         producer.send("keyed", value({"price": 9.0}, context[1]))
-    scan = cluster.topic("keyed").scan(key="schema", value="schema", columns=["key", "price"])
+    scan = cluster.topic("keyed").scan(key_format="schema", value_format="schema", columns=["key", "price"])
     expected = [({"id": 0}, 0.0), ({"id": 1}, 0.5), (None, 9.0)]
     assert scan.to_polars().rows() == expected
     assert pickle.loads(pickle.dumps(scan)).to_polars().rows() == expected
@@ -290,13 +290,13 @@ def test_a_data_dir_has_its_schemas(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, schema_registry=True) as cluster, cluster.producer() as producer:
         producer.send_table("orders", frame, value_format="avro")
     topic = sl.open_log(tmp_path).topic("orders")
-    assert topic.scan(value="schema", columns=["id", "note"]).to_polars().equals(frame)
+    assert topic.scan(value_format="schema", columns=["id", "note"]).to_polars().equals(frame)
 
 
 def test_a_stream_reads_schemas_too(cluster: sl.Cluster, send: Send) -> None:
     schema = record(("id", "int"))
     topic = cluster.topic(send(schema, {"id": 1}))
-    with topic.stream(value="schema", columns=["id"], max_wait=0) as stream:
+    with topic.stream(value_format="schema", columns=["id"], max_wait=0) as stream:
         send(schema, {"id": 2})
         assert next(stream).to_pylist() == [{"id": 2}]
 
@@ -370,7 +370,7 @@ def test_what_a_serializer_writes_a_scan_reads(cluster: sl.Cluster, send: Send, 
     schema, make, shown = random_record(source, 3, iter(range(1000)))
     values = [make() for _ in range(20)]
     fields = [field["name"] for field in schema["fields"]]
-    table = cluster.topic(send(schema, *values)).scan(value="schema", columns=fields).to_pyarrow()
+    table = cluster.topic(send(schema, *values)).scan(value_format="schema", columns=fields).to_pyarrow()
     assert table.to_pylist() == [shown(value) for value in values]
 
 
@@ -419,7 +419,7 @@ def test_what_protobuf_writes_a_scan_reads(cluster: sl.Cluster, registry: Schema
     with cluster.producer() as producer:
         for value in values:
             producer.send(topic, serializer(some(**value), SerializationContext(topic, MessageField.VALUE)))
-    table = cluster.topic(topic).scan(value="schema", columns=list(values[0])).to_pyarrow()
+    table = cluster.topic(topic).scan(value_format="schema", columns=list(values[0])).to_pyarrow()
     assert table.to_pylist() == values
 
 
@@ -460,5 +460,5 @@ def test_what_json_serializers_write_a_scan_reads(
     with cluster.producer() as producer:
         for value in values:
             producer.send(topic, serializer(value, SerializationContext(topic, MessageField.VALUE)))
-    table = cluster.topic(topic).scan(value="schema", columns=list(values[0])).to_pyarrow()
+    table = cluster.topic(topic).scan(value_format="schema", columns=list(values[0])).to_pyarrow()
     assert table.to_pylist() == values

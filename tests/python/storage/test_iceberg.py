@@ -29,7 +29,7 @@ def committed(cluster: sl.Cluster) -> None:
 
 
 def test_engines_read_the_same_rows_as_a_scan(cluster):
-    topic = cluster.create_topic("raw", partitions=3, config={"iceberg.mode": "key_value"})
+    topic = cluster.create_topic("raw", num_partitions=3, config={"iceberg.mode": "key_value"})
     with cluster.producer() as producer:
         for n in range(1000):
             producer.send("raw", key=f"k{n}", value=b"\xff" * (n % 7), headers={"n": str(n)})
@@ -129,7 +129,7 @@ def test_a_table_is_found_only_by_those_who_may_read_it(monkeypatch, tmp_path):
 def test_each_record_is_in_the_table_once_although_brokers_are_killed():
     config = {"iceberg.mode": "json", "iceberg.target.lag.ms": "100", "min.insync.replicas": "2"}
     with sl.Cluster(brokers=3, iceberg=True, broker_session_timeout_ms=2000) as cluster:
-        cluster.create_topic("sent", partitions=3, replication_factor=3, config=config)
+        cluster.create_topic("sent", num_partitions=3, replication_factor=3, config=config)
         with cluster.producer() as producer:
             for broker in cluster.brokers:
                 for number in range(1000):

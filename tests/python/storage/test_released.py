@@ -41,7 +41,9 @@ def content(cluster: sl.Cluster) -> dict[str, Any]:
     topics["accounts"] = accounts
     admin = cluster.admin()
     groups = {
-        group: {f"{name.topic}-{name.partition}": place.offset for name, place in admin.list_offsets(group).items()}
+        group: {
+            f"{name.topic}-{name.partition}": place.offset for name, place in admin.committed_offsets(group).items()
+        }
         for group in ("half", "all")
     }
     return {"topics": topics, "groups": groups}

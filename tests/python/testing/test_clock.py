@@ -30,7 +30,7 @@ def send(cluster: sl.Cluster, topic: str, *pairs: tuple[str | None, str]) -> Non
 
 
 def values(topic: sl.Topic, **bounds: object) -> list[str]:
-    found: list[str] = topic.scan(value="utf8", **bounds).to_pyarrow()["value"].to_pylist()
+    found: list[str] = topic.scan(value_format="utf8", **bounds).to_pyarrow()["value"].to_pylist()
     return found
 
 
@@ -69,7 +69,7 @@ def test_closed_segments_are_synced_and_not_scanned_after_a_crash(cluster: sl.Cl
 
 
 def test_partitions_of_a_silent_member_go_to_the_others(cluster: sl.Cluster) -> None:
-    cluster.create_topic("flights", partitions=2)
+    cluster.create_topic("flights", num_partitions=2)
     settings = {"group_id": "g", "heartbeat_interval_ms": 50, "session_timeout_ms": 45_000}
     script = f"""
 import strandline as sl
@@ -111,9 +111,9 @@ def test_offsets_of_an_empty_group_expire(cluster: sl.Cluster) -> None:
         assert len(list(consumer)) == 1
     admin = cluster.admin()
     cluster.clock.advance("6d")
-    assert admin.list_offsets("g")["flights", 0].offset == 1
+    assert admin.committed_offsets("g")["flights", 0].offset == 1
     cluster.clock.advance("25h")
-    assert admin.list_offsets("g") == {}
+    assert admin.committed_offsets("g") == {}
     assert admin.list_groups() == []
 
 

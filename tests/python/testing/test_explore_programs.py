@@ -133,7 +133,7 @@ def spreads(run: Run, shift: int, last: int) -> None:
 def test_a_replay_matches_records_without_a_key_in_any_order() -> None:
     old = partial(spreads, shift=0, last=5)
     with sl.Cluster() as cluster:
-        cluster.create_topic("invoices", partitions=3, retention_ms=-1)
+        cluster.create_topic("invoices", num_partitions=3, retention_ms=-1)
         assert not replay(cluster, old, partial(spreads, shift=1, last=5), ignore=["pid"])
         [row] = replay(cluster, old, partial(spreads, shift=1, last=7), ignore=["pid"]).to_pyarrow().to_pylist()
     assert (row["partition"], row["offset"], row["name"]) == (0, 1, "value")
@@ -291,7 +291,7 @@ def test_an_old_record_in_another_partition_hides_no_changed_order() -> None:
     versions = (partial(writes_states, states=states) for states in (["open", "paid"], ["paid", "open"]))
     with sl.Cluster() as cluster, cluster.producer() as producer:
         shop.three_orders(cluster)
-        cluster.create_topic("states", partitions=2)
+        cluster.create_topic("states", num_partitions=2)
         producer.send("states", "old", key="k", partition=1).result()
         assert len(replay(cluster, *versions)) == 2
 
@@ -375,7 +375,7 @@ def test_a_replay_compares_only_an_order_that_the_input_gives(
     key: str | None, partitions: tuple[int, ...], differences: int
 ) -> None:
     with sl.Cluster() as cluster, cluster.producer() as producer:
-        cluster.create_topic("orders", partitions=2)
+        cluster.create_topic("orders", num_partitions=2)
         for number, partition in enumerate(partitions):
             producer.send("orders", str(number), key=key if number < 2 else "bob", partition=partition).result()
         assert len(replay(cluster, *(partial(by_customer, order=order) for order in ([0, 1], [1, 0])))) == differences

@@ -14,7 +14,7 @@ import strandline as sl
 @pytest.fixture
 def cluster() -> Iterator[sl.Cluster]:
     with sl.Cluster() as cluster:
-        cluster.create_topic("t", partitions=2)
+        cluster.create_topic("t", num_partitions=2)
         yield cluster
 
 

@@ -21,7 +21,7 @@ pytest_plugins = ["pytester"]
 def test_our_own_clients(kafka_topic: KafkaTopic, kafka_producer: sl.Producer, kafka_consumer: sl.Consumer) -> None:
     kafka_producer.send(kafka_topic, key="UA", value="119.00").result()
     assert [(message.key, message.value) for message in kafka_consumer] == [(b"UA", b"119.00")]
-    assert kafka_topic.topic.scan(value="utf8").to_pyarrow()["value"].to_pylist() == ["119.00"]
+    assert kafka_topic.topic.scan(value_format="utf8").to_pyarrow()["value"].to_pylist() == ["119.00"]
 
 
 def test_confluent_kafka(kafka_bootstrap: str, kafka_topic: KafkaTopic) -> None:

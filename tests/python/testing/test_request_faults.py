@@ -72,7 +72,7 @@ def test_a_group_joins_and_commits_after_refused_requests(cluster: sl.Cluster) -
         consumer.commit(message)
     for fault in faults:
         fault.wait()
-    assert cluster.admin().list_offsets("g")[sl.TopicPartition("t", 0)].offset == 1
+    assert cluster.admin().committed_offsets("g")[sl.TopicPartition("t", 0)].offset == 1
 
 
 def test_one_topic_is_refused_and_the_others_are_served(cluster: sl.Cluster) -> None:

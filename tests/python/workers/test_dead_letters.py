@@ -114,7 +114,7 @@ def test_redrive_sends_no_record_of_a_later_topic(cluster: sl.Cluster, topic: sl
 
 
 def test_redrives_at_once_share_the_letters(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    cluster.create_topic(f"{topic.name}.dead", partitions=3)
+    cluster.create_topic(f"{topic.name}.dead", num_partitions=3)
     fill(cluster, topic, 20)
     dead = give_up(cluster, topic, 20)
     with ThreadPoolExecutor(4) as pool:
@@ -145,7 +145,7 @@ def test_a_compacted_topic_takes_letters_without_a_key(cluster: sl.Cluster, topi
 def test_a_letter_of_the_broker_goes_back_with_its_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
     dead = cluster.create_topic(f"dlq.{topic.name}", config={"errors.deadletterqueue.group.enable": "true"})
     configs = {"errors.deadletterqueue.topic.name": dead.name, "errors.deadletterqueue.copy.record.enable": "true"}
-    cluster.admin().alter_configs(group=topic.name, set=configs)
+    cluster.admin().alter_configs(group_id=topic.name, set=configs)
     with cluster.producer() as producer:
         producer.send(topic.name, "0", headers=[("tenant", b"acme")])
     with queue_of(cluster, topic, 0) as queue:

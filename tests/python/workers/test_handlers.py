@@ -162,7 +162,7 @@ def test_a_transaction_commits_the_message_of_its_handler(cluster: sl.Cluster, t
     def handle(_message: sl.Message) -> None:
         with producer.transaction() as tx:
             tx.send_offsets(consumer)
-        committed.append(consumer.committed()[topic.name, 0].offset)
+        committed.append(consumer.committed_offsets()[topic.name, 0].offset)
 
     with (
         reader(cluster, topic, enable_auto_commit=False) as consumer,

@@ -69,10 +69,10 @@ def test_the_command_shows_the_jobs(busy: sl.Cluster) -> None:
 
 def test_the_doctor_judges_the_jobs(busy: sl.Cluster) -> None:
     busy.create_topic("letters")
-    found = {finding.code: finding.text for finding in busy.doctor(topic="emails", group="senders").findings}
+    found = {finding.code: finding.text for finding in busy.doctor(topic="emails", group_id="senders").findings}
     assert found["group-lag"] == "Share group senders has 1 member and 7 jobs to do in emails: 6 waiting, 1 locked."
     assert "has given up 1 job" in found["jobs-given-up"]
-    assert "has never read topic letters" in repr(busy.doctor(topic="letters", group="senders"))
+    assert "has never read topic letters" in repr(busy.doctor(topic="letters", group_id="senders"))
 
 
 def test_the_console_shows_the_jobs(busy: sl.Cluster) -> None:
@@ -113,7 +113,7 @@ def test_a_queue_is_reset_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> N
             return job.offset
 
     assert first() == 0
-    assert "has no members and 4 jobs to do" in repr(cluster.doctor(group=name))
+    assert "has no members and 4 jobs to do" in repr(cluster.doctor(group_id=name))
     row = json.loads(groups(cluster, "reset", name, "--topic", name, "--to", "3", "--execute", "--json"))
     assert (row["current_offset"], row["new_offset"], first()) == (1, 3, 3)
     cluster.admin().alter_offsets(name, {(name, 0): 2})
@@ -171,4 +171,4 @@ def test_a_streams_group_has_the_partitions_of_its_tasks() -> None:
         assert (described.protocol_type, [m.assignment for m in described.members]) == ("streams", [[("lines", 0)]])
         row = json.loads(groups(cluster, "describe", "counter", "--json"))
         assert (row["topic"], row["member"]) == ("lines", "member")
-        assert "does not exist" not in repr(cluster.doctor(group="counter"))
+        assert "does not exist" not in repr(cluster.doctor(group_id="counter"))

@@ -224,7 +224,7 @@ def test_run_counts_what_the_handler_has_decided(
 
 def test_a_job_whose_fetches_are_lost_reaches_the_dead_letters(cluster: sl.Cluster, topic: sl.Topic) -> None:
     letters = cluster.create_topic(f"{topic.name}.dead")
-    cluster.admin().alter_configs(group=topic.name, set={"share.delivery.count.limit": "2"})
+    cluster.admin().alter_configs(group_id=topic.name, set={"share.delivery.count.limit": "2"})
     with queue_of(cluster, topic, 1) as queue:
         queue.next()
     queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT, client_id=topic.name, retry_backoff_ms=1)

@@ -79,7 +79,7 @@ def test_a_failed_message_ends_the_work_and_only_it_is_repeated(cluster: sl.Clus
     with reader(cluster, topic) as consumer:
         with pytest.raises(LookupError):
             consumer.process(handle, workers=4, order="none", retries=1, backoff=0)
-        assert consumer.committed()[sl.TopicPartition(topic.name, 0)][:2] == (7, "done:1-22")
+        assert consumer.committed_offsets()[sl.TopicPartition(topic.name, 0)][:2] == (7, "done:1-22")
     with reader(cluster, topic) as consumer:
         assert consumer.process(handle, workers=4, order="none") == (1, 0)
     assert tries == Counter({offset: 3 if offset == 7 else 1 for offset in range(30)})
