@@ -22,8 +22,8 @@ use strandline_python_source::Source;
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape, Times,
-    ValueSchemas,
+    Column, Decoding, FetchSource, FieldPath, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape,
+    Times, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -58,10 +58,12 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     for (name, column) in &shape.columns {
         match column {
             Column::Field(index) => columns.append((name, index))?,
+            Column::Path(index) => columns.append((name, (index,)))?,
             column => columns.append((name, column.name()))?,
         }
     }
     dict.set_item("columns", columns)?;
+    dict.set_item("paths", shape.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
     dict.set_item("key", shape.key.name())?;
     dict.set_item("value", shape.value.name())?;
     let json = shape.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
@@ -91,7 +93,10 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let binary: String = item(dict, "binary")?;
     let errors: String = item(dict, "errors")?;
     let json: Option<Vec<u8>> = item(dict, "json")?;
+    let paths: Vec<(usize, Vec<String>)> =
+        dict.get_item("paths")?.map(|it| it.extract()).transpose()?.unwrap_or_default();
     let shape = Shape {
+        paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
         value: decoding(dict, "value")?,
@@ -184,6 +189,7 @@ fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Decoding> {
 fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, Column)>> {
     let read = |(name, shown): (String, Shown)| match shown {
         Shown::Field(index) => Ok((name, Column::Field(index))),
+        Shown::Path((index,)) => Ok((name, Column::Path(index))),
         Shown::Name(shown) => {
             let found =
                 Column::ALL.into_iter().chain([Column::Tombstone, Column::Error]).find(|column| column.name() == shown);
@@ -194,10 +200,11 @@ fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, Column)>> {
     item::<Vec<(String, Shown)>>(dict, "columns")?.into_iter().map(read).collect()
 }
 
-/// The content of a column: a field of the value by its index, or another column by its name.
+/// The content of a column: a field of the value or a path by its index, or another column by its name.
 #[derive(FromPyObject)]
 enum Shown {
     Field(usize),
+    Path((usize,)),
     Name(String),
 }
 

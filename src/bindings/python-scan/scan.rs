@@ -24,7 +24,7 @@ use strandline_python_source::Source;
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, Position};
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
-use strandline_scan::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
+use strandline_scan::{Binary, Column, Decoding, FetchSource, FieldPath, Form, Scan, ScanError, ScanOptions, Shape};
 
 use crate::batches::{NativeBatches, Warning};
 use crate::capsules::{self, SCHEMA, STREAM};
@@ -232,7 +232,7 @@ fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)>
 
 /// Returns whether a column is named that is neither a column of records nor one of these fields.
 fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
-    let is_field = |name: &str| fields.is_some_and(|fields| fields.column_with_name(name).is_some());
+    let is_field = |name: &str| fields.is_some_and(|fields| FieldPath::find(fields.fields(), name).is_some());
     columns.unwrap_or_default().iter().any(|(_, name)| {
         let is_known = Column::ALL.iter().any(|column| column.name() == name) || is_field(name);
         !is_known && !name.strip_prefix("value.").is_some_and(is_field)
@@ -424,7 +424,7 @@ impl NativeScan {
     /// Return the same scan without these of its columns. Fields that only later records have still become columns.
     fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
         let mut shape = self.scan.get()?.shape().clone();
-        let is_own = |name: &String| shape.columns.iter().any(|(it, of)| it == name && !matches!(of, Column::Field(_)));
+        let is_own = |name: &String| shape.columns.iter().any(|(it, of)| it == name && shape.field_of(*of).is_none());
         if !names.iter().all(is_own) {
             // A field without a column would count as new, so all fields are fixed first.
             if shape.inferred == Inferred::Fields {

@@ -29,6 +29,7 @@ macro_rules! scannable {
             /// columns : list of str or dict of str to str, optional
             ///     The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
             ///     default all. If a field is not among the inferred ones, all records are searched for it.
+            ///     A path such as `"meta.at"` names a field within an object; a field whose name has a dot comes first.
             /// headers : bool, default True
             ///     `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
             /// key_format : str, default "binary"

@@ -28,7 +28,7 @@ use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
 use strandline_python_source::Source;
 use strandline_scan::follow::{Follow, MAX_WAIT};
-use strandline_scan::{Binary, Column, ScanError, ScanParts, Shape};
+use strandline_scan::{Binary, ScanError, ScanParts, Shape};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::batches::NativeBatch;
@@ -122,10 +122,7 @@ impl Inner {
     fn check_untyped(&self, follow: &mut Follow, batch: &RecordBatch) -> Vec<String> {
         let shape = follow.shape();
         let Some(json) = &shape.json else { return Vec::new() };
-        let mut fields = shape.columns.iter().filter_map(|(_, column)| match column {
-            Column::Field(index) => json.fields().get(*index),
-            _ => None,
-        });
+        let mut fields = shape.columns.iter().filter_map(|(_, column)| json.fields().get(shape.field_of(*column)?));
         if self.named.is_some() && fields.all(|field| field.data_type().is_null()) {
             follow.infer_from_first_rows(self.named.clone());
             return Vec::new();

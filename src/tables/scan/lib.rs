@@ -6,6 +6,7 @@
 //! | [`schema`] | the columns of a scan and their types: [`Shape`] |
 //! | [`source`] | the sources of record batches: [`Source`], [`Cursor`], a log in this process ([`LogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`FetchSource`]) |
+//! | `paths` | columns that are fields within objects: [`FieldPath`] |
 //! | `rows`, `column`, `headers`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
 //! | [`scan`] | a bounded snapshot ([`Scan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
@@ -43,6 +44,7 @@ mod infer;
 mod objects;
 mod parallel;
 mod parts;
+mod paths;
 pub mod plan;
 mod problems;
 mod reader;
@@ -60,6 +62,7 @@ pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;
 pub use follow::Follow;
 pub use parts::ScanParts;
+pub use paths::FieldPath;
 pub use plan::{TableOptions, TablePlan};
 pub use problems::Notices;
 pub use reader::{Progress, ScanReader};

@@ -363,10 +363,15 @@ impl<'a> Rows<'a> {
                 },
                 Column::Value => value.take().ok_or_else(missing)?.array,
                 Column::Headers => headers.take().ok_or_else(missing)?,
-                Column::Field(index) => match fields.remove(index).ok_or_else(missing)? {
+                Column::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
                     array if array.data_type() == field.data_type() => array,
                     nulls => cast(&nulls, field.data_type())?,
                 },
+                Column::Path(index) => {
+                    let path = self.shape.paths.get(*index).ok_or_else(missing)?;
+                    let outer = fields.get(&path.field).ok_or_else(missing)?;
+                    path.values(&cast(outer, &self.shape.json_field(path.field))?)?
+                }
                 Column::Tombstone => {
                     Arc::new(BooleanArray::new(self.tombstones.take().ok_or_else(missing)?.finish(), None))
                 }

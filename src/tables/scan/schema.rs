@@ -18,6 +18,7 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 
 use super::ScanError;
+use super::paths::FieldPath;
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::json_schema::{marks, settles};
 use strandline_columns::settled;
@@ -41,6 +42,8 @@ pub enum Column {
     Headers,
     /// A field of its JSON value: by its index in [`Shape::json`].
     Field(usize),
+    /// A field within an object of its value: by its index in [`Shape::paths`].
+    Path(usize),
     /// Whether its value is null. The fields of such a value are the same as those of an empty object.
     Tombstone,
     /// The part of it that could not be decoded, and the reason: see [`OnError::Column`].
@@ -62,6 +65,7 @@ impl Column {
             Column::Value => "value",
             Column::Headers => "headers",
             Column::Field(_) => "field",
+            Column::Path(_) => "path",
             Column::Tombstone => "tombstone",
             Column::Error => "error",
         }
@@ -191,6 +195,8 @@ pub struct Shape {
     pub value: Decoding,
     /// The fields of a JSON value; `None` for other values.
     pub json: Option<SchemaRef>,
+    /// The paths of the columns that are fields within objects.
+    pub paths: Vec<FieldPath>,
     /// The schemas of the value, if it has any: the fields are then theirs, and not those of JSON.
     pub schemas: Option<Arc<ValueSchemas>>,
     /// The schemas of the key, if it has any, and the type of its column.
@@ -211,6 +217,7 @@ impl Default for Shape {
             key: Decoding::Binary,
             value: Decoding::Binary,
             json: None,
+            paths: Vec::new(),
             schemas: None,
             key_schemas: None,
             inferred: Inferred::No,
@@ -230,7 +237,7 @@ impl Shape {
     }
 
     /// Selects columns. Each of `wanted` is a new name and a content: a column of the record, `value` for all fields of
-    /// a JSON value, one of its fields, or `value.field` if a column of the record has the field's name. The default is
+    /// a JSON value, one of its fields, a [path](FieldPath), or `value.field` if a column of the record has the field's name. The default is
     /// all columns. A column of tombstones stays.
     ///
     /// If `value` means all fields, each has its own name; if another column has that name, such as `timestamp`, the
@@ -263,7 +270,11 @@ impl Shape {
             None => columns.extend(Column::ALL.map(|column| (column.name().to_owned(), column))),
             Some(wanted) => {
                 for (name, shown) in wanted {
-                    let column = find(shown).ok_or_else(|| {
+                    let by_path = || {
+                        self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), shown)?);
+                        Some(Column::Path(self.paths.len() - 1))
+                    };
+                    let column = find(shown).or_else(by_path).ok_or_else(|| {
                         let records = Column::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
                         ScanError::Invalid(format!(
@@ -333,6 +344,11 @@ impl Shape {
                 let sentence = format!("two columns are named {name:?}: rename one of them");
                 return Err(ScanError::Invalid(sentence));
             }
+            if matches!(column, Column::Path(index) if self.path_type(*index).is_none()) {
+                return Err(ScanError::Invalid(format!(
+                    "the path of column {name:?} leads through a field that is no object in some records: give a schema"
+                )));
+            }
             if let Some(other) = shown.insert(column, name) {
                 let column = column.name();
                 return Err(ScanError::Invalid(format!(
@@ -357,6 +373,7 @@ impl Shape {
                 Column::Value => (self.value.data_type(self.binary), true),
                 Column::Headers => (DataType::List(header_item()), false),
                 Column::Field(index) => (self.json_field(*index), true),
+                Column::Path(index) => (self.path_type(*index).unwrap_or(DataType::Null), true),
                 Column::Tombstone => (DataType::Boolean, false),
                 Column::Error => (DataType::Struct(error_fields()), true),
             };
@@ -381,7 +398,21 @@ impl Shape {
         }
     }
 
-    fn json_field(&self, index: usize) -> DataType {
+    fn path_type(&self, index: usize) -> Option<DataType> {
+        let path = self.paths.get(index)?;
+        path.data_type(&self.json_field(path.field))
+    }
+
+    /// Returns the index of the value's field that a column shows, whole or in part.
+    pub fn field_of(&self, column: Column) -> Option<usize> {
+        match column {
+            Column::Field(index) => Some(index),
+            Column::Path(index) => self.paths.get(index).map(|path| path.field),
+            _ => None,
+        }
+    }
+
+    pub(super) fn json_field(&self, index: usize) -> DataType {
         let field = self.json.as_ref().and_then(|json| json.fields().get(index));
         field.map_or(DataType::Null, |field| self.shown_type(field, false))
     }
@@ -400,11 +431,9 @@ impl Shape {
     /// value may lack them. Types are as in [`Shape::schema`], or with `raw` as they were inferred.
     pub(super) fn json_wanted(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
         let json = self.json.as_ref()?;
-        let shown = self.columns.iter().filter_map(|(_, column)| match column {
-            Column::Field(index) => Some(*index),
-            _ => None,
-        });
-        let shown: Vec<usize> = shown.collect();
+        let mut seen = HashSet::new();
+        let shown = self.columns.iter().filter_map(|(_, column)| self.field_of(*column));
+        let shown: Vec<usize> = shown.filter(|index| seen.insert(*index)).collect();
         let fields = shown
             .iter()
             .filter_map(|index| json.fields().get(*index))

@@ -23,9 +23,12 @@ impl Shape {
     /// Returns the columns of a batch in which a number, a list or the like may have become text.
     pub fn untyped<'a>(&'a self, batch: &'a RecordBatch) -> impl Iterator<Item = &'a String> {
         self.columns.iter().zip(batch.columns()).filter_map(|((name, column), array)| {
-            let Column::Field(index) = column else { return None };
-            let field = self.json.as_ref()?.fields().get(*index)?;
-            (self.settles(field) && has_untyped(field.data_type(), array)).then_some(name)
+            let field = self.json.as_ref()?.fields().get(self.field_of(*column)?)?;
+            let inferred = match column {
+                Column::Path(index) => self.paths.get(*index)?.data_type(field.data_type())?,
+                _ => field.data_type().clone(),
+            };
+            (self.settles(field) && has_untyped(&inferred, array)).then_some(name)
         })
     }
 }

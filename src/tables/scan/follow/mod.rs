@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::RecordBatch;
-use arrow_schema::{Fields, SchemaRef};
+use arrow_schema::{Field, Fields, Schema, SchemaRef};
 use futures_util::future::BoxFuture;
 use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
@@ -32,6 +32,7 @@ use strandline_protocol::ErrorCode;
 use self::gathered::{Gathered, Limits};
 use super::ScanError;
 use super::parts::ScanParts;
+use super::paths::FieldPath;
 use super::problems::Notices;
 use super::rows::{Finished, Rows};
 use super::schema::{Column, Shape};
@@ -380,6 +381,10 @@ impl Follow {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
+        // A name that stood in for a field without values may have turned out to be a path.
+        let typed: Fields = json.fields().iter().filter(|field| !field.data_type().is_null()).cloned().collect();
+        let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();
+        let json = Schema::new(json.fields().iter().filter(|field| !is_path(field)).cloned().collect::<Fields>());
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
