@@ -6,25 +6,15 @@ through the protocol with a group that is ahead.
 """
 
 import hashlib
-import json
 import shutil
-import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import strandline as sl
-from support import ROOT
 from support.backups import run, segments, settings, tier, work
-
-RELEASED = ROOT / "tests" / "released" / "format-1-tiered"
-EXPECTED = json.loads((RELEASED / "expected.json").read_text())
-
-
-def unpack(name: str, folder: Path) -> None:
-    with tarfile.open(RELEASED / f"{name}.tar.gz") as archive:
-        archive.extractall(folder, filter="data")
+from support.released import EXPECTED, unpack, versions_with
 
 
 def read(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
@@ -37,9 +27,10 @@ def digest(cluster: sl.Cluster, topic: str) -> list[Any]:
     return [len(rows), hashlib.sha256(repr(rows).encode()).hexdigest()]
 
 
-def test_remote_segments_are_read_and_restored(tmp_path: Path) -> None:
-    unpack("more", tmp_path)
-    store, expected = tmp_path / "store", EXPECTED["more"]
+@pytest.mark.parametrize("version", versions_with("more"))
+def test_remote_segments_are_read_and_restored(version: str, tmp_path: Path) -> None:
+    unpack(version, "more", tmp_path)
+    store, expected = tmp_path / "store", EXPECTED[version]["more"]
     assert sl.open_log(store).topic("old").record_count == expected["old"][0]
     with sl.Cluster(tmp_path / "data", **settings(store)) as cluster:
         assert digest(cluster, "old") == expected["old"]
@@ -50,15 +41,16 @@ def test_remote_segments_are_read_and_restored(tmp_path: Path) -> None:
         assert digest(cluster, "old") == expected["old"]
 
 
-def test_a_snapshot_is_verified_and_restored(tmp_path: Path) -> None:
-    unpack("more", tmp_path)
+@pytest.mark.parametrize("version", versions_with("more"))
+def test_a_snapshot_is_verified_and_restored(version: str, tmp_path: Path) -> None:
+    unpack(version, "more", tmp_path)
     assert "is complete:" in run("verify", tmp_path / "snapshot.tar.zst").stdout
     with sl.Cluster(from_snapshot=tmp_path / "snapshot.tar.zst") as cluster:
-        assert digest(cluster, "jobs") == EXPECTED["snapshot"]
+        assert digest(cluster, "jobs") == EXPECTED[version]["snapshot"]
 
 
 def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path: Path) -> None:
-    unpack("backups", tmp_path)
+    unpack("format-1-tiered", "backups", tmp_path)
     snapshot, store = tmp_path / "own.tar.zst", tmp_path / "store"
     before, verified = segments(store), run("verify", snapshot)
     assert "the offsets 0 to 2 of orders-0 are only in the object store" in verified.stderr
@@ -81,7 +73,7 @@ def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path
 
 
 def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Path) -> None:
-    unpack("backups", tmp_path)
+    unpack("format-1-tiered", "backups", tmp_path)
     with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst") as cluster:
         assert [at.offset for at in cluster.admin().list_offsets("ahead").values()] == [3]
         for _ in range(3):
@@ -91,9 +83,10 @@ def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Pat
 
 
 @pytest.mark.parametrize("is_forked", [False, True])
-def test_transactions_users_and_groups_are_kept(tmp_path: Path, is_forked: bool) -> None:
-    unpack("rights", tmp_path)
-    expected = EXPECTED["rights"]
+@pytest.mark.parametrize("version", versions_with("rights"))
+def test_transactions_users_and_groups_are_kept(version: str, tmp_path: Path, is_forked: bool) -> None:
+    unpack(version, "rights", tmp_path)
+    expected = EXPECTED[version]["rights"]
     with sl.Cluster(tmp_path / "rights") as cluster, cluster.fork() as fork:
         one = fork if is_forked else cluster
         for isolation, (count, _) in expected["ledger"].items():

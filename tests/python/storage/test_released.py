@@ -1,18 +1,14 @@
-"""Data dirs of released versions are read completely: `tests/released` has each format with its expected content."""
+"""Data dirs of released versions are read completely: `tests/released` has each version with its expected content."""
 
 import hashlib
-import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import strandline as sl
-from support import ROOT
-
-RELEASED = ROOT / "tests" / "released"
-EXPECTED = {folder.name: json.loads((folder / "expected.json").read_text()) for folder in RELEASED.iterdir()}
+from support.backups import settings
+from support.released import EXPECTED, unpack, versions_with
 
 
 def digest(messages: list[sl.Message]) -> list[Any]:
@@ -52,11 +48,28 @@ def content(cluster: sl.Cluster) -> dict[str, Any]:
 def test_data_dirs_of_released_versions_are_read_completely(
     version: str, name: str, brokers: int, tmp_path: Path
 ) -> None:
-    with tarfile.open(RELEASED / version / f"{name}.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(version, name, tmp_path)
     # The second start reads files that the first one has written.
     for _ in range(2):
         with sl.Cluster(brokers=brokers, data_dir=tmp_path / name) as cluster:
             assert content(cluster) == EXPECTED[version][name]
             with cluster.producer() as producer:
                 assert producer.send("after", "still writable").result().offset >= 0
+
+
+@pytest.mark.parametrize("version", versions_with("later"))
+def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str, tmp_path: Path) -> None:
+    # The release has read the first 50 orders, of which 7 are in an open window.
+    unpack(version, "later", tmp_path)
+    orders = [{"ts": 1_700_000_040_000 + 7000 * n, "user": f"u{n % 3}", "amount": n} for n in range(50, 100)]
+    query = "SELECT window_start, user, sum(amount)::BIGINT AS total FROM orders GROUP BY ALL"
+    with sl.Cluster(tmp_path / "data", **settings(tmp_path / "store")) as cluster, cluster.producer() as producer:
+        producer.send_table("orders", orders)
+        inputs = {"orders": sl.rows("orders", time="ts")}
+        sums = cluster.pipeline("sums", query, inputs=inputs, window="1m", lateness="5s", output="sums", idle=None)
+        status, expected = sums.run(until="latest"), EXPECTED[version]["later"]
+        assert (status.read, status.rejected) == (50, 0)
+        written = cluster.topic("sums").to_pyarrow(value_format="json", columns=["window_start", "user", "total"])
+        assert sorted([*row.values()] for row in written.to_pylist()) == expected["sums"]
+        amounts = cluster.topic("orders").to_pyarrow(value_format="json")["amount"]
+        assert amounts.to_pylist() == expected["table"]

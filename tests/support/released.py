@@ -1,0 +1,22 @@
+"""The data that released versions have written, in `tests/released`."""
+
+import json
+import tarfile
+from pathlib import Path
+
+from support import ROOT
+
+RELEASED = ROOT / "tests" / "released"
+EXPECTED = {folder.name: json.loads((folder / "expected.json").read_text()) for folder in RELEASED.iterdir()}
+
+
+def versions_with(name: str) -> list[str]:
+    """Return the folders that have an archive of this name."""
+    return sorted(archive.parent.name for archive in RELEASED.glob(f"*/{name}.tar.*"))
+
+
+def unpack(version: str, name: str, folder: Path) -> None:
+    """Extract an archive of a version into a folder."""
+    (path,) = (RELEASED / version).glob(f"{name}.tar.*")
+    with tarfile.open(path) as archive:
+        archive.extractall(folder, filter="data")
