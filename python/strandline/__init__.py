@@ -74,10 +74,19 @@ from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
-    from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, table
+    from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
 else:
-    _OF_PIPELINES = ("LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table")
+    _OF_PIPELINES = (
+        "LivePipeline",
+        "Pipeline",
+        "PipelineError",
+        "PipelineStatus",
+        "rows",
+        "sessions",
+        "state",
+        "table",
+    )
     _OF_POSTGRES = ("Capture", "Sink")
 
     def __getattr__(name: str) -> object:
@@ -148,6 +157,8 @@ __all__ = [
     "merge",
     "open_log",
     "rows",
+    "sessions",
+    "state",
     "table",
     "types",
 ]

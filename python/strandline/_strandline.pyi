@@ -374,7 +374,9 @@ class _Connected:
         what    topic    partition  offset  name  here     there
         record  flights  0          0             EWR-IAH
         """
-    def pipeline(self, name: str, query: str | Callable[..., Any], **options: Unpack[PipelineOptions]) -> Pipeline:
+    def pipeline(
+        self, name: str, query: str | Mapping[str, str] | Callable[..., Any], **options: Unpack[PipelineOptions]
+    ) -> Pipeline:
         """Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
 
         Parameters
@@ -3172,6 +3174,7 @@ class Topic:
         columns : list of str or dict of str to str, optional
             The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
             default all. If a field is not among the inferred ones, all records are searched for it.
+            A path such as `"meta.at"` names a field within an object; a field whose name has a dot comes first.
         headers : bool, default True
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key_format : str, default "binary"
@@ -3499,6 +3502,7 @@ class DataDirTopic:
         columns : list of str or dict of str to str, optional
             The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
             default all. If a field is not among the inferred ones, all records are searched for it.
+            A path such as `"meta.at"` names a field within an object; a field whose name has a dot comes first.
         headers : bool, default True
             `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key_format : str, default "binary"

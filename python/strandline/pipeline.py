@@ -18,16 +18,29 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
+from strandline import errors
 from strandline._arguments import convert
 from strandline._optional import needs
 from strandline._pipelines.job import BaseJob
 from strandline._pipelines.live import LivePipeline
-from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, grid_of, millis, scan_options
+from strandline._pipelines.specs import (
+    PipelineError,
+    PipelineStatus,
+    Rows,
+    Sessions,
+    Spec,
+    State,
+    Table,
+    millis,
+    scan_options,
+    windows_of_arguments,
+)
 from strandline._strandline import DataDirTopic, Topic
 
 if TYPE_CHECKING:
@@ -40,13 +53,14 @@ if TYPE_CHECKING:
     from strandline.typing import Duration, FrameKind, Input, Position, Size, TopicName
 
 
-__all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table"]
+__all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
 
 
 def rows(
     topic: TopicName,
     *,
     time: str = "timestamp",
+    unit: Literal["s", "ms", "us", "ns"] | None = None,
     before: Duration = "0s",
     after: Duration = "0s",
     **options: Any,
@@ -58,8 +72,10 @@ def rows(
     topic : str or Topic
         The topic to read.
     time : str, default "timestamp"
-        The column with each row's time: a timestamp, a date, ISO 8601 or milliseconds since 1970. By default the
-        record's timestamp. Without a window, the partitions are merged by it.
+        The column with each row's time: a timestamp, a date, ISO 8601 or a number. By default the record's timestamp.
+        A path such as "meta.at" names a field within an object. Without a window, the partitions are merged by it.
+    unit : {"s", "ms", "us", "ns"}, optional
+        What a time that is a number counts since 1970; by default milliseconds. It may have a fraction.
     before, after : float, str or timedelta
         Margins: each call also gets the rows of this long before and after its windows.
     **options
@@ -68,7 +84,10 @@ def rows(
         rejected row.
     """
     topic = convert.topic("topic", topic)
-    return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options))
+    if unit not in (None, "s", "ms", "us", "ns"):
+        sentence = f'unit is {unit!r}: it must be "s", "ms", "us" or "ns"'
+        raise ValueError(sentence)
+    return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options), unit)
 
 
 def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **options: Any) -> Table:
@@ -94,18 +113,89 @@ def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **o
     return Table(topic, key, scan_options({**options, "key": key_format}))
 
 
-def _named(inputs: Any) -> dict[str, Rows | Table]:
+def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> State:
+    """Describe an input that belongs to its pipeline: the result with the input's name replaces its rows by key.
+
+    It is committed with each step to the compacted topic `NAME-state-INPUT`, and `Pipeline.reset` empties it.
+
+    Parameters
+    ----------
+    key : str or list of str
+        The columns that identify a row. If each input of rows has them, a call gets only the keys of its rows.
+    schema : pyarrow.Schema or dict of str to type
+        All its columns, with those of the key.
+    ttl : float, str or timedelta, optional
+        Drops a key this long after its last row, by the time of the rows.
+
+    Examples
+    --------
+    >>> import pyarrow as pa, strandline as sl
+    >>> totals = sl.state(key="user", schema={"user": pa.string(), "n": pa.int64()})
+    >>> query = {"totals": "SELECT user, sum(n) AS n FROM (FROM totals UNION ALL BY NAME FROM orders) GROUP BY user"}
+    >>> adding = sl.Pipeline(None, "adding", query, inputs={"orders": "orders", "totals": totals})
+    >>> adding.apply({"orders": pa.table({"user": ["a", "a"], "n": [5, 7]})}, frame="pyarrow")["totals"].to_pylist()
+    [{'user': 'a', 'n': 12}]
+    """
+    needs("pyarrow", "a pipeline")
+    from strandline._pipelines.changelogs import checked_schema
+
+    fields, keys = checked_schema(schema), _columns("key", key)
+    for name in keys:
+        if name not in fields.names or fields.field(name).type.num_fields:
+            sentence = f"key is {key!r}: it must name columns of the schema that are not nested, among {fields.names}"
+            raise ValueError(sentence)
+    return State(keys, fields, None if ttl is None else _positive("ttl", ttl))
+
+
+def sessions(gap: Duration, *, by: str | list[str], longest: Duration | None = None) -> Sessions:
+    """Describe the `window` of a pipeline whose windows are sessions. Each row gets `window_start` and `window_end`.
+
+    Parameters
+    ----------
+    gap : float, str or timedelta
+        A session ends this long after its last row. A row at exactly that time begins the next one.
+    by : str or list of str
+        The columns whose values have sessions of their own, in all inputs of rows together.
+    longest : float, str or timedelta, optional
+        A session ends this long after its first row at the latest. Without it, a key without pauses fills the memory.
+    """
+    return Sessions(
+        _positive("gap", gap), _columns("by", by), None if longest is None else _positive("longest", longest)
+    )
+
+
+def _positive(name: str, duration: Duration) -> int:
+    if (count := millis(name, duration, is_exact=True)) < 1:
+        sentence = f"{name} is {duration!r}: it must be at least 1 ms"
+        raise ValueError(sentence)
+    return count
+
+
+def _columns(name: str, given: object) -> list[str]:
+    names: list[Any] = [*given] if isinstance(given, list | tuple) else [given]
+    if {*map(type, names)} != {str}:
+        sentence = f"{name} is {given!r}: it must be the name of a column, or a list of names"
+        raise TypeError(sentence)
+    return names
+
+
+def _named(inputs: Any) -> dict[str, Rows | Table | State]:
     """Return the inputs by their names."""
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
+        if any(isinstance(it, State) for it in listed):
+            sentence = "inputs has a state without a name: name each input in a dict"
+            raise TypeError(sentence)
         names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
         if len({*names}) < len(names):
             sentence = f"inputs has a topic twice, {names}: name each input in a dict"
             raise ValueError(sentence)
         inputs = dict(zip(names, listed, strict=True))
     given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
-    if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table)]:
-        sentence = f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...)"
+    if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table | State)]:
+        sentence = (
+            f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...) or state(...)"
+        )
         raise TypeError(sentence)
     return given
 
@@ -123,11 +213,12 @@ class Pipeline(BaseJob):
     name : str
         Its transactional id and its group. Its state is in the topic `NAME-state`, its rejected rows in
         `NAME-rejected`.
-    query : str or callable
+    query : str, dict of str to str, or callable
         SQL for DuckDB, or a function with a parameter for each input, whose annotation selects polars, pandas or
         pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
-        `window_end` of all windows of the call, also of empty ones.
-    inputs : str, list, or dict of str to rows or table
+        `window_end` of all windows of the call, also of empty ones. In SQL, a dict has a statement for each topic or
+        state.
+    inputs : str, list, or dict of str to rows, table or state
         A name or a `Topic` means `rows` of that topic. Outside a dict, an input has the name of its topic.
     output : str, optional
         The topic for the results. It is created if it does not exist.
@@ -135,10 +226,14 @@ class Pipeline(BaseJob):
         The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic.
     keep_key : bool, default True
         Whether those columns stay in the value too.
+    tombstones : str or dict of str to str, optional
+        A column of booleans: a row with `True` deletes its key from its topic or state. A dict has it by result.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-    window : float, str or timedelta, optional
+    window : float, str, timedelta or sessions, optional
         The length of tumbling windows, which may be months or years: "1mo", "1y". Without one, each call gets the rows
         that are new.
+    every : float, str or timedelta, optional
+        The time between the starts of overlapping windows. The query gets a row once for each of its windows.
     zone : str, optional
         The time zone whose days, weeks (from Monday) or months are the windows, such as "Europe/Berlin".
     lateness : float, str or timedelta, default "0s"
@@ -160,14 +255,16 @@ class Pipeline(BaseJob):
         self,
         client: Cluster | Client | None,
         name: str,
-        query: str | Callable[..., Any],
+        query: str | Mapping[str, str] | Callable[..., Any],
         *,
         inputs: Mapping[str, Input] | Input | list[Input] | tuple[Input, ...],
         output: TopicName | None = None,
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         keep_key: bool = True,
+        tombstones: str | Mapping[str, str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
-        window: Duration | None = None,
+        window: Duration | Sessions | None = None,
+        every: Duration | None = None,
         zone: str | ZoneInfo | None = None,
         lateness: Duration = "0s",
         idle: Duration | None = "30s",
@@ -182,14 +279,16 @@ class Pipeline(BaseJob):
         given = _named(inputs)
         self._spec = Spec(
             name=name,
-            query=query,
+            query=dict(query) if isinstance(query, Mapping) else query,
             rows={name: it for name, it in given.items() if isinstance(it, Rows)},
             tables={name: it for name, it in given.items() if isinstance(it, Table)},
+            states={name: it for name, it in given.items() if isinstance(it, State)},
+            tombstones=tombstones,
             output=None if output is None else convert.topic("output", output),
             key=key,
             keep_key=keep_key,
             value_format=value_format,
-            grid=grid_of(window, zone),
+            **windows_of_arguments(window, every, zone),
             lateness=millis("lateness", lateness),
             idle=None if idle is None else millis("idle", idle),
             start=start,
@@ -222,12 +321,12 @@ class Pipeline(BaseJob):
         return {it.topic for it in self._spec.rows.values()} | {it.topic for it in self._spec.tables.values()}
 
     def _writes(self, topic: str) -> bool:
-        return topic == self._spec.output
+        return topic in self._spec.named_outputs()
 
     def _create_outputs(self, topics: Collection[str]) -> None:
         from strandline._pipelines.store import Store
 
-        if (output := self._spec.output) is not None and output in topics:
+        for output in (it for it in self._spec.named_outputs() if it in topics):
             with closing(Store(self._spec, self._client)) as store:
                 store.create(output)
 
@@ -255,7 +354,8 @@ class Pipeline(BaseJob):
 
         Returns
         -------
-        frame, or dict of str to frame if the function returns a dict
+        frame, or dict of str to frame if there are several results
+            A state begins empty, and its last rows are among the results.
 
         Raises
         ------
@@ -272,8 +372,8 @@ class Pipeline(BaseJob):
         Parameters
         ----------
         frames : dict of str to frame
-            One for each input. Its rows count as one partition, in their order. The input's `columns` and `schema`
-            apply. It has only those columns of records, such as `timestamp`, that the frame has.
+            One for each input but a state. Its rows count as one partition, in their order. The input's `columns`
+            and `schema` apply. It has only those columns of records, such as `timestamp`, that the frame has.
         frame, check
             As in `preview`.
 
@@ -295,7 +395,7 @@ class Pipeline(BaseJob):
         if frame not in (None, "polars", "pandas", "pyarrow"):
             sentence = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
             raise ValueError(sentence)
-        if frame is None and isinstance(self._spec.query, str):
+        if frame is None and self._spec.sql is not None:
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
         results = {topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), inputs, check).items()}
@@ -325,24 +425,44 @@ class Pipeline(BaseJob):
         """
         return super().run(until)
 
-    def reset(self, start: Position | None = None) -> None:
-        """Stop it wherever it runs, and forget its state. What it has written stays, and may be written again.
+    def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
+        """Stop it wherever it runs, forget its position, and empty its `state` inputs.
+
+        What it has written stays, and may be written again. It warns if that includes a table that it reads.
 
         Parameters
         ----------
         start : position, optional
             Where the next run begins, as in `Topic.scan`; by default at the pipeline's `start`.
+        clear : bool, default False
+            Also deletes all records of its outputs, whoever has written them.
         """
+        from strandline._pipelines import topics
         from strandline._pipelines.starts import fixed
         from strandline._pipelines.store import Store
 
         self._stop_earlier()
         state = {} if start is None else fixed(self._spec, self._client, start)
         with closing(Store(self._spec, self._client)) as store:
+            saved: dict[str, Any] = {}
             with suppress(PipelineError):  # a state in an unknown format is forgotten too
-                for output in (store.load() or {}).get("outputs", {}):
-                    store.retire(output)
-            store.commit([], [], state, {}, {})
+                saved = store.load() or {}
+            outputs = {*self._spec.named_outputs(), *saved.get("outputs", {}), *saved.get("written", ())}
+            for output in saved.get("outputs", {}):
+                store.retire(output)
+            for output in sorted(outputs) if clear else ():
+                topics.clear(store, output)
+            # A later reset can still clear the topics that only the function names.
+            store.commit([], [], {**state, "written": sorted(outputs)}, {}, {})
+            # These records count for nothing after the commit, so it is no failure if they stay.
+            for topic in saved.get("changelogs", {}):
+                with suppress(errors.KafkaError):
+                    topics.clear(store, topic)
+        for name, it in self._spec.tables.items():
+            if it.topic in outputs and not clear and topics.has_records(self._client, it.topic):
+                sentence = f"input {name!r} of pipeline {self.name!r} is its output {it.topic}, which keeps its rows"
+                advice = "reset(clear=True) deletes them, and a strandline.state is emptied by each reset"
+                warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=2)
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""

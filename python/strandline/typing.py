@@ -9,7 +9,7 @@ from ssl import SSLContext
 from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, TypedDict
 from zoneinfo import ZoneInfo
 
-from strandline._pipelines.specs import Rows, Table
+from strandline._pipelines.specs import Rows, Sessions, State, Table
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Committed
 from strandline.types import CommittedOffset, TopicPartition
@@ -154,8 +154,8 @@ class ArrowArray(Protocol):
 FrameKind: TypeAlias = Literal["polars", "pandas", "pyarrow"]
 """The library whose frame is returned."""
 
-Input: TypeAlias = Rows | Table | TopicName
-"""An input of a pipeline: the result of `rows` or `table`, or a topic, which means its `rows`."""
+Input: TypeAlias = Rows | Table | State | TopicName
+"""An input of a pipeline: the result of `rows`, `table` or `state`, or a topic, which means its `rows`."""
 
 
 class _Inputs(TypedDict):
@@ -168,8 +168,10 @@ class PipelineOptions(_Inputs, total=False):
     output: TopicName | None
     key: str | list[str] | Mapping[str, str | list[str]] | None
     keep_key: bool
+    tombstones: str | Mapping[str, str] | None
     value_format: Literal["json", "json-schema", "avro", "protobuf"]
-    window: Duration | None
+    window: Duration | Sessions | None
+    every: Duration | None
     zone: str | ZoneInfo | None
     lateness: Duration
     idle: Duration | None

@@ -1,13 +1,13 @@
 """What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
 
-pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--write]
+pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--only JOB] [--runs COUNT] [--write]
 
 PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the runs with ten times the
 events, and the latency.
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
 runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets the
-same events.
+same events. The job `totals` keeps a running total in a state, and its events have a key for every two events.
 """
 
 import argparse
@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from typing import Any
 
 from report import RUNS, cell, collected, of_figures, publish, table, times
 
@@ -24,7 +25,11 @@ JOBS = {
     "filter": "SELECT id, ts, user, amount * 2 AS doubled FROM events WHERE kind = 'view'",
     "window": "SELECT window_start, user, sum(amount) AS total, count(*) AS n FROM events GROUP BY ALL",
     "join": "SELECT id, ts, user, amount, country FROM events LEFT JOIN users USING (user)",
+    "totals": """SELECT id, user, coalesce(total, 0) + sum(amount) OVER (PARTITION BY user ORDER BY id) AS total
+                 FROM events LEFT JOIN totals USING (user)""",
 }
+NEW_TOTALS = """SELECT user, coalesce(any_value(total), 0) + sum(amount) AS total
+                FROM events LEFT JOIN totals USING (user) GROUP BY user"""
 FEW = 1_000
 START = 1_700_000_000_000
 
@@ -36,7 +41,11 @@ def ours(bootstrap: str, job: str, topic: str, _count: int) -> None:
     inputs = {"events": sl.rows(topic, time="ts")} | ({"users": sl.table("users", key="user")} if job == "join" else {})
     windows = {"window": "1m", "lateness": "5s"} if job == "window" else {}
     name = f"ours-{job}-{os.getpid()}"
-    status = sl.connect(bootstrap).pipeline(name, JOBS[job], inputs=inputs, output=name, **windows).run(until="latest")
+    query: str | dict[str, str] = JOBS[job]
+    if job == "totals":
+        inputs["totals"] = sl.state(key="user", schema={"user": "string", "total": "float64"})
+        query = {name: JOBS[job], "totals": NEW_TOTALS}
+    status = sl.connect(bootstrap).pipeline(name, query, inputs=inputs, output=name, **windows).run(until="latest")
     assert status.rejected == 0, status
 
 
@@ -64,6 +73,13 @@ def quix(bootstrap: str, job: str, topic: str, count: int) -> None:
         elif job == "window":
             windows = events.tumbling_window(60_000, grace_ms=5_000).agg(total=Sum("amount"), n=Count())
             events = windows.final(closing_strategy="partition")
+        elif job == "totals":
+
+            def add(row: dict[str, Any], totals: Any) -> dict[str, Any]:
+                totals.set("total", total := totals.get("total", 0.0) + row["amount"])
+                return {"id": row["id"], "user": row["user"], "total": total}
+
+            events = events.apply(add, stateful=True)
         else:
             users = app.dataframe(app.topic("users", timestamp_extractor=lambda *_: START - 60_000))
             events = events.join_asof(users, how="left", on_merge="keep-left")
@@ -80,7 +96,7 @@ def cost(python: str, *arguments: object) -> tuple[float, float]:
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
 
 
-def fill(bootstrap: str, _job: str, topic: str, count: int) -> None:
+def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
     """Create a topic of events. This has a process of its own, because a child's memory begins at its parent's."""
     import polars as pl
 
@@ -93,7 +109,7 @@ def fill(bootstrap: str, _job: str, topic: str, count: int) -> None:
             events = pl.select(
                 id=number,
                 ts=START + number - (number.hash(1) % 2_000).cast(pl.Int64),
-                user=pl.format("u{}", number.hash(2) % 1_000),
+                user=pl.format("u{}", number * 7919 % (count // 2) if job == "totals" else number.hash(2) % 1_000),
                 kind=pl.when(number % 2 == 0).then(pl.lit("view")).otherwise(pl.lit("click")),
                 amount=number.hash(3) % 10_000 / 100,
                 page=pl.format("/page/{}", number.hash(4) % 100),
@@ -121,7 +137,7 @@ def latencies() -> dict[str, float]:
     return {"until a row is in the output, ms": statistics.median(found), "the slowest of 40, ms": max(found)}
 
 
-def main(count: int, peer: str | None, only_cpu: bool, write: bool) -> None:
+def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[str], runs: int) -> None:
     """Print the table."""
     import strandline as sl
 
@@ -132,23 +148,24 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool) -> None:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)
         for events in {FEW, count} if only_cpu else {FEW, count, 10 * count}:
-            cost(sys.executable, "fill", bootstrap, "-", f"events-{events}", events)
+            for kind in {job if job == "totals" else "events" for job in jobs}:
+                cost(sys.executable, "fill", bootstrap, kind, f"{kind}-{events}", events)
 
         def run(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
-            return cost(python, kind, bootstrap, job, f"events-{events}", events)
+            return cost(python, kind, bootstrap, job, f"{job if job == 'totals' else 'events'}-{events}", events)
 
         def per_million(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
             cpu, memory = run(python, kind, job, events)
             return (cpu - run(python, kind, job, FEW)[0]) * 1e6 / (events - FEW), memory
 
         rows = []
-        for job in JOBS:
-            cpu, memory = zip(*(per_million(sys.executable, "ours", job, count) for _ in range(RUNS)), strict=True)
-            theirs = [per_million(peer, "quix", job, count)[0] for _ in range(RUNS) if peer]
-            larger = [run(sys.executable, "ours", job, 10 * count)[1] for _ in range(RUNS) if not only_cpu]
+        for job in jobs:
+            cpu, memory = zip(*(per_million(sys.executable, "ours", job, count) for _ in range(runs)), strict=True)
+            theirs = [per_million(peer, "quix", job, count)[0] for _ in range(runs) if peer]
+            larger = [run(sys.executable, "ours", job, 10 * count)[1] for _ in range(runs) if not only_cpu]
             rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory), cell(larger)])
     heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better", "memory, MB"]
-    delays = of_figures("without a window", collected(latencies() for _ in range(RUNS) if not only_cpu))
+    delays = of_figures("without a window", collected(latencies() for _ in range(runs) if not only_cpu))
     publish("pipelines", table([*heads, "with ten times the events"], rows), delays, write=write)
 
 
@@ -157,10 +174,12 @@ if __name__ == "__main__":
     parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--quix")
     parser.add_argument("--only-cpu", action="store_true")
+    parser.add_argument("--only", choices=JOBS, action="append")
+    parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.job:
         {"ours": ours, "quix": quix, "fill": fill}[given.job[0]](*given.job[1:4], int(given.job[4]))
     else:
-        main(given.events, given.quix, given.only_cpu, given.write)
+        main(given.events, given.quix, given.only_cpu, given.write, given.only or [*JOBS], given.runs)

@@ -13,13 +13,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.fields import concat
-from strandline._pipelines.lanes import TIME, between, floor
-from strandline._pipelines.windows import Call
+from strandline._pipelines.lanes import TIME, between
+from strandline._pipelines.windows import Call, moments
 from strandline._scans.arrays import has
 from strandline._sending.frames import written
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from strandline._pipelines.query import Query
     from strandline._pipelines.specs import Spec
@@ -39,31 +39,36 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
     """Cut a call into at most `count` calls that together have its rows."""
     if not call.count:
         return []
-    if (grid := query.spec.grid) is None:
+    if query.spec.grid is None:
 
         def piece(table: pa.Table, at: int) -> pa.Table:
             return table[table.num_rows * at // count : table.num_rows * (at + 1) // count]
 
         found = [Call({name: [piece(it, at) for it in its] for name, its in call.rows.items()}) for at in range(count)]
         return [it for it in found if it.count]
-    times = [between(it.select([TIME]), call.start, call.end)[TIME] for its in call.rows.values() for it in its]
-    starts = pa.concat_arrays([floor(it, grid).combine_chunks() for it in times]).unique().sort()
+    spec, tables = query.spec, [it for its in call.rows.values() for it in its]
+    if spec.sessions is None:
+        tables = [between(it.select([TIME]), call.start, call.end) for it in tables]
+    starts = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
     inner = (starts[len(starts) * at // count].as_py() for at in range(1, count) if len(starts))
     cuts = sorted({call.start, *inner, call.end})
     found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
-    return [it for it in found if query.wants_windows or it.in_windows()]
+    return [it for it in found if query.wants_windows or it.in_windows() or (not spec.has_margins and it.count)]
 
 
-def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[Call], Tables]) -> str | None:
-    """Return a sentence if the slices of a call give other rows than the whole. Warn if only their order differs."""
+def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tables]) -> str | None:
+    """Return a sentence if `count` slices of a call give other rows than the whole. Warn of another order."""
     # A query that reads its own output sees other rows in each call.
-    if len(pieces) < 2 or any(table.topic in results for table in spec.tables.values()):
+    if count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
-    sliced = [run(call) for call in pieces]
+    sliced = list(of_slices)
     for topic in {*results, *itertools.chain(*sliced)}:
         whole, parts = [results[topic]] if topic in results else [], [it[topic] for it in sliced if topic in it]
+        # An output with a key may have one row of each key in each call, as a state does.
+        if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
+            continue
         rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
-        problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {len(pieces)} slices"
+        problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {count} slices"
         if rows[0] == rows[1]:
             if not rows[0]:
                 continue
@@ -72,8 +77,9 @@ def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[C
             if (column := _other_values(one, other)) is None:
                 _warn_of_order(spec, topic, one, other)
                 continue
-            problem = f"other values of {column!r} in {len(pieces)} slices than at once"
+            problem = f"other values of {column!r} in {count} slices than at once"
         advice = "group by window_start" if spec.window else "aggregates need a window"
+        advice = "each result must take the state into account" if spec.states else advice
         others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
         sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
         return f"{sentence}: {advice}; {others}"
@@ -143,7 +149,7 @@ class Trial:
         """Create it, with the progress that `state()` has returned. A changed query is checked again."""
         self.query, given = query, query.spec.query
         code = getattr(given, "__code__", None)
-        identity = given if isinstance(given, str) else code and (code.co_code, code.co_names)
+        identity = given if isinstance(given, str | dict) else code and (code.co_code, code.co_names)
         self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
         # The number of rows of the largest call that has passed.
         self._passed = saved[1] if saved and saved[0] == self._digest else 0
@@ -157,7 +163,7 @@ class Trial:
     def check(self, call: Call, results: Tables, run: Callable[[Call], Tables]) -> None:
         """Check a call if it is much larger than those that have passed. A query without results is not run again."""
         spec, whole = self.query.spec, call
-        if self._has_warned or self._passed >= ENOUGH or not results or self.query.has_side_effects:
+        if self._has_warned or self._passed >= ENOUGH or not results or self.query.has_side_effects or spec.states:
             return
         if spec.grid is None and spec.sql is not None:
             # Rows that arrive one by one show an aggregate only together.
@@ -170,7 +176,7 @@ class Trial:
         if len(pieces := slices(self.query, whole, 2)) < 2:
             return
         try:
-            sentence = dependence(spec, results if whole is call else run(whole), pieces, run)
+            sentence = dependence(spec, results if whole is call else run(whole), len(pieces), map(run, pieces))
         except Warning:
             raise
         except Exception as error:  # the query has worked on the call itself

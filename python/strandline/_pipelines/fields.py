@@ -8,6 +8,7 @@ from functools import reduce
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS
 from strandline._pipelines.times import is_text
@@ -45,6 +46,25 @@ def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
             kind = kind.value_type
         if pa.types.is_struct(kind):
             yield from paths(kind, f"{prefix}{field.name}.")
+
+
+def at_path(table: pa.Table, path: str) -> Any:
+    """Return a column, or the field that a path such as `meta.at` names; `None` if there is none.
+
+    At each level the longest name is taken, so a field whose name has a dot comes first.
+    """
+
+    def within(columns: dict[str, Any], rest: str) -> Any:
+        for name in sorted((it for it in columns if f"{rest}.".startswith(f"{it}.")), key=len, reverse=True):
+            if name == rest:
+                return columns[name]
+            if pa.types.is_struct(kind := columns[name].type):
+                inner = {it.name: pc.struct_field(columns[name], [at]) for at, it in enumerate(kind)}
+                if (found := within(inner, rest[len(name) + 1 :])) is not None:
+                    return found
+        return None
+
+    return within(dict(zip(table.column_names, table.columns, strict=True)), path)
 
 
 def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
+from strandline._pipelines.columns import shaped
 from strandline._pipelines.fields import (
     as_inferred,
     column_names,
@@ -22,9 +22,10 @@ from strandline._pipelines.fields import (
     leaves,
     moved_branches,
     of_several_types,
+    paths,
     retyped,
 )
-from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
+from strandline._pipelines.lanes import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline._pipelines.watermarks import Upstream, topic_of
 from strandline._scans import reading
@@ -114,7 +115,9 @@ class Reader:
         main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
         # The columns that the input names, and whether it needs no others.
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
-        self._wanted = None if chosen is None else {main, *self._named}
+        self._named |= {*spec.session_sources(name)}
+        outer = {it[:at] for it in self._named for at, char in enumerate(it) if char == "."}
+        self._wanted = None if chosen is None else {main, *self._named, *outer}
         self._has_searched = False
         self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
@@ -175,7 +178,7 @@ class Reader:
                     self._with_known_fields(self._without_errors(_table(scan._native)))
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
-            if self._named - {*OF_RECORDS, *self.fields.names, *(f"value.{it}" for it in self.fields.names)}:
+            if self._named - {*OF_RECORDS, *paths(self.fields), *paths(self.fields, "value.")}:
                 self.search()
 
     def search(self) -> bool:
@@ -437,5 +440,5 @@ class WatermarkReader:
 
 def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, WatermarkReader]:
     """Return a reader for each input whose time is a field. The timestamp of a result is the time of its writing."""
-    times = {name: column for name, column in spec.times().items() if column != "timestamp"}
+    times = {name: rows.time_source for name, rows in spec.rows.items() if rows.time_source != "timestamp"}
     return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}

@@ -30,6 +30,10 @@ OWN = "\x1f\x1f"
 PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + it for it in ("partition", "offset", "timestamp", "time", "error"))
 # The clock of the row's partition before the row, and why the row is rejected.
 CLOCK, REASON = OWN + "clock", OWN + "reason"
+# The identity of a row in a table, a state or a session, and whether its record has no value.
+KEY, TOMBSTONE = OWN + "key", OWN + "tombstone"
+# The bounds of a row's session, and a time column that the query may not get, with all its precision.
+START, END, EXACT = OWN + "start", OWN + "end", OWN + "exact"
 # The prefix of a time column as it was before it was parsed. Only rejected rows keep it.
 TEXT = OWN + "text of "
 # The clock of a partition without rows, and an offset that no log reaches. Sums with them do not overflow.

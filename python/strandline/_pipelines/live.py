@@ -129,6 +129,7 @@ class LivePipeline:
         counts = f"{status.read:,} read, {status.written:,} written, {status.rejected:,} rejected, lag {status.lag:,}"
         counts += f", {status.waiting:,} waiting in open windows" if status.waiting else ""
         counts += "" if status.wal_bytes is None else f" bytes, the slot holds {status.wal_bytes:,} bytes of WAL"
+        counts += f"; waits for {status.waits_for}" if status.waits_for and self.running else ""
         return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:

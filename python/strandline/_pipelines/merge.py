@@ -33,6 +33,8 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
     rows = concat(tables)
     columns = visible(rows).column_names
     wanted = rows.select([it for it in columns if names is None or it.lower() in names] or columns)
+    if names is None:
+        wanted = wanted.append_column(RANK, rows[RANK])
     return wanted if len(tables) == 1 else wanted.take(pc.array_sort_indices(rows[RANK].combine_chunks()))
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from contextlib import suppress
-from functools import partial
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.checks import Tables, dependence, slices
-from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
+from strandline._pipelines.columns import shaped
 from strandline._pipelines.fields import column_names, concat
 from strandline._pipelines.inputs import (
     Reader,
@@ -20,15 +20,18 @@ from strandline._pipelines.inputs import (
     search_all,
     watermark_readers,
 )
-from strandline._pipelines.lanes import ERROR, NEVER, OFFSET, PARTITION, REASON, STAMP
+from strandline._pipelines.keyed import last_of_each_key
+from strandline._pipelines.lanes import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
+from strandline._pipelines.memory import Memory
 from strandline._pipelines.merge import ranked
 from strandline._pipelines.query import mistakes, to_table
+from strandline._pipelines.sessions import windows_of
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import last_state
-from strandline._pipelines.tables import KeptTable, last_of_each_key
+from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.times import is_text, parse_times
-from strandline._pipelines.windows import Start, Windows
+from strandline._pipelines.windows import Call, Start
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
@@ -146,7 +149,7 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
 
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     """Return the results by topic, with the windows that are still open."""
-    windows, reasons = Windows(spec, query.wants_windows), Counter[str]()
+    windows, reasons = windows_of(spec, query.wants_windows), Counter[str]()
     windows.start = inputs.start
     for name, table in inputs.rows.items():
         for partition, part in by_partition(table):
@@ -164,15 +167,27 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         if "late" in reasons:
             advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
         warnings.warn(sentence + advice, stacklevel=4)
-    run = partial(query, empty={name: table.slice(0, 0) for name, table in inputs.rows.items()}, tables=inputs.tables)
-    whole = windows.whole()
+    empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
+
+    def run(*calls: Call) -> Tables:
+        """Return the results of calls that begin with an empty state, and the state after them."""
+        memory, parts = Memory(spec), dict[str, list[pa.Table]]()
+        for piece in (it for call in calls for it in memory.pieces(call, empty)):
+            results = memory.call(piece, empty, lambda state, it=piece: query(it, empty, inputs.tables | state))  # type: ignore[misc]
+            for topic, table in results.items():
+                parts.setdefault(topic, []).append(table)
+        return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
+
     try:
         results = run(whole)
     except mistakes():
         if not search_all(inputs.readers.values()):
             raise
-        run = partial(run, empty={name: inputs.readers[name].empty() for name in spec.rows})
+        empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
-    if check and (problem := dependence(spec, results, slices(query, whole, PIECES), run)) is not None:
+    pieces = slices(query, whole, PIECES) if check else []
+    # The slices of a query with a state are no independent calls.
+    sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
+    if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
     return results

@@ -20,10 +20,12 @@ from strandline._optional import needs
 from strandline._pipelines import untyped
 from strandline._pipelines.duck import durations, for_sql, of_relation
 from strandline._pipelines.fields import concat
-from strandline._pipelines.lanes import OWN, TIME, floor, visible
+from strandline._pipelines.lanes import END, EXACT, OWN, START, TIME, floor, visible
 from strandline._pipelines.outputs import with_placeholders
 from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.sql import parsed
 from strandline._pipelines.times import millis_of
+from strandline._pipelines.windows import in_their_windows
 from strandline._scans.arrays import has
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
@@ -140,8 +142,8 @@ class Query:
         # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
         self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
-        names = [*spec.rows, *spec.tables]
-        if isinstance(spec.query, str):
+        names = [*spec.rows, *spec.tables, *spec.states]
+        if isinstance(spec.query, str | dict):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
             self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
             if len({name.lower() for name in names}) < len(names):
@@ -161,6 +163,9 @@ class Query:
         if self.wants_windows and spec.window is None:
             sentence = f"the query of pipeline {spec.name!r} uses windows, and the pipeline has no window"
             raise ValueError(sentence)
+        if self.wants_windows and spec.sessions is not None:
+            sentence = f"the query of pipeline {spec.name!r} uses windows, which sessions lack: no session is empty"
+            raise ValueError(sentence)
 
     @property
     def has_side_effects(self) -> bool:
@@ -175,37 +180,48 @@ class Query:
         The inputs get the column `window_end` only if the query fails without it, so that `SELECT *` does not write it.
         """
         spec, grid = self.spec, self.spec.grid
-        inputs = {name: self._input(name, [empty[name], *parts]) for name, parts in call.rows.items()}
+        inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
         if grid is None:
             return self._results(inputs)
         if self.wants_windows:
-            bounds = pa.array(grid.boundaries(call.start, call.end), _instant(grid))
-            inputs["windows"] = pa.table({"window_start": bounds[:-1], "window_end": bounds[1:]})
+            bounds = pa.array(grid.boundaries(call.start, call.end), pa.int64())
+            starts, ends = (it.cast(_instant(grid)) for it in (bounds[:-1], pc.add(bounds[1:], spec.overlap)))
+            inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
         results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
-        if not self._has_ends:
+        if not self._has_ends and spec.sessions is None:
             with suppress(*mistakes() if names_end else ()):
                 results = self._results(inputs)
         if results is None:
-            results = self._results(inputs | {name: _with_ends(inputs[name], grid) for name in spec.rows})
+            results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
             self._has_ends = True
-        return {topic: self._sorted(table, call, grid) for topic, table in results.items()}
+        # The last row of a key replaces its state, so such a result keeps its order.
+        return {
+            it: table if it in spec.states else self._sorted(it, table, call, grid) for it, table in results.items()
+        }
 
-    def _input(self, name: str, parts: list[pa.Table]) -> pa.Table:
+    def _input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
         if (grid := self.spec.grid) is None:
             return concat([visible(part) for part in parts])
-        table = concat([it.select([TIME, *visible(it).column_names]) for it in parts])
+        own = (TIME, EXACT, START, END)
+        table = concat([it.select([c for c in it.column_names if c in own or not c.startswith(OWN)]) for it in parts])
         # The time column may be finer than milliseconds. The sort is stable, so partition and offset come next.
         exact = [it for it in self.spec.rows[name].time_names if it in table.column_names][:1]
         finer = [it for it in exact if table[it].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
+        finer = [EXACT] if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type) else finer
         table = table.take(pc.sort_indices(table.select([TIME, *finer]).combine_chunks(), _ascending([TIME, *finer])))
-        starts = floor(table[TIME], grid).cast(_instant(grid))
+        table, starts = in_their_windows(self.spec, call, table)
+        bounds = {"window_start": starts}
+        if self.spec.sessions is not None:
+            bounds["window_end"] = table[END] if table.num_rows else starts
         table = visible(table)
-        if "window_start" in table.column_names:
-            table = table.rename_columns(
-                [f"value.{it}" if re.fullmatch(r"(value\.)*window_start", it) else it for it in table.column_names]
-            )
-        return table.append_column("window_start", starts)
+        for bound, times in bounds.items():
+            if bound in table.column_names:
+                table = table.rename_columns(
+                    [f"value.{it}" if re.fullmatch(rf"(value\.)*{bound}", it) else it for it in table.column_names]
+                )
+            table = table.append_column(bound, times.cast(_instant(grid)))
+        return table
 
     def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
@@ -251,7 +267,8 @@ class Query:
                 # The query need not work on numbers, nor without rows.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
                     result = self._run(untyped.with_type(empty, [part], kind))
-                    names |= {it.name for it in result.schema if it.type == pa.float64()}
+                    for table in result.values() if isinstance(result, dict) else [result]:
+                        names |= {it.name for it in table.schema if it.type == pa.float64()}
             self._doubles = schemas, names
         return self._doubles[1]
 
@@ -287,9 +304,10 @@ class Query:
 
     def _converted(self, results: Any) -> dict[str, pa.Table]:
         spec = self.spec
+        is_exact = spec.sql is not None or not isinstance(results, Mapping)
         if not isinstance(results, Mapping):
             results = {spec.output or NO_TOPIC: results}
-        if looped := [rows.topic for rows in spec.rows.values() if rows.topic in results]:
+        if looped := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
         if spec.state_topic in results:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which has its state")
@@ -298,10 +316,11 @@ class Query:
             if frame is not None:
                 what = f"the result for {topic}" if topic else "the result"
                 tables[topic] = to_table(frame, what, spec.keys_of(topic), spec.value_format, spec.sql is not None)
+        _check_tombstones(spec, tables, is_exact)
         return tables
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
-        if not isinstance(self.spec.query, str):
+        if not isinstance(self.spec.query, str | dict):
             return self.spec.query(
                 **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
             )
@@ -318,6 +337,8 @@ class Query:
             if is_guarded:
                 # A transaction of DuckDB writes to one database only, so DuckDB refuses to write to an attached one.
                 self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
+            if isinstance(self.spec.query, dict):
+                return {name: self._select(statement, inputs) for name, statement in self.spec.query.items()}
             return self._select(self.spec.query, inputs)
         except duckdb.TransactionException as error:
             if not is_guarded:
@@ -336,17 +357,34 @@ class Query:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         return of_relation(result, self.spec.value_format == "protobuf")
 
-    def _sorted(self, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
+    def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by its times, so that its order does not depend on how many windows a call has."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
-        named = [it for it in ("window_start", *self.spec.time_names()) if it in table.column_names]
+        bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
+        named = [it for it in (*bounds, *self.spec.time_names()) if it in table.column_names]
         first = [it for it in named if not any(of(table[it].type) for of in unsortable)]
         stamps = [it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type)]
-        is_ordered = self.spec.sql is not None and self.spec.sql.is_ordered
+        statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
+        is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
         if not first and table.num_rows > 1:
             first = _renamed_time(table, stamps, call, grid, is_ordered)[:1]
         columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
         return table.sort_by(_ascending(columns)) if columns else table
+
+
+def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
+    """Refuse a column of tombstones that cannot work. With `is_exact`, the query always returns these results."""
+    filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
+    marked = {name: it for name, table in filled.items() if (it := spec.tombstones_of(name)) in table.column_names}
+    if is_exact and not marked and (named := [it for it in map(spec.tombstones_of, filled) if it is not None]):
+        raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {named[0]!r}")
+    for name, column in marked.items():
+        if (cells := filled[name][column]).type != pa.bool_():
+            if cells.null_count < len(cells):
+                raise PipelineError(f"tombstones: column {column!r} of the result is {cells.type}: it must be boolean")
+            results[name] = filled[name].drop_columns(column)
+        if not spec.keys_of(name) and name != NO_TOPIC and (name not in spec.states or name == spec.output):
+            raise PipelineError(f"tombstones: a tombstone deletes a key, and topic {name} has no key=")
 
 
 def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
@@ -377,10 +415,10 @@ def mistakes() -> tuple[type[Exception], ...]:
     return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
 
 
-def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
+def _with_ends(table: pa.Table, grid: Grid, overlap: int) -> pa.Table:
     """Add the column `window_end`, unless a field has that name."""
     if "window_end" in table.column_names:
         return table
     starts = pc.unique(table["window_start"])
-    ends = pa.array([grid.end(start) for start in starts.cast(pa.int64()).to_pylist()], starts.type)
+    ends = pa.array([grid.end(start) + overlap for start in starts.cast(pa.int64()).to_pylist()], starts.type)
     return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))

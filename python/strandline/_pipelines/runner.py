@@ -31,7 +31,7 @@ class Runner(BaseRunner):
         self, spec: Spec, query: Query, client: Any, until: str | None = None, now: Callable[[], float] = time.monotonic
     ) -> None:
         """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
-        if spec.output is None and spec.sql is not None:
+        if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
         super().__init__(spec.name, client, until)
         self.spec, self.query, self.now = spec, query, now
@@ -74,6 +74,7 @@ class Runner(BaseRunner):
             self.origin = latest(spec, self.client, missing)
         while missing:
             self.log_once(f"topic {missing[0]}", f"waits for topic {missing[0]}, which does not exist")
+            self.report(waits_for=f"topic {missing[0]}, which does not exist")
             self.begun.set()
             self.pause(RETRY)
             try:
@@ -81,6 +82,7 @@ class Runner(BaseRunner):
             except errors.KafkaError as error:
                 if not error.retriable:
                     raise
+        self.report(waits_for=None)
 
     def prepare(self) -> None:
         """Ask the brokers for the topic with the state."""

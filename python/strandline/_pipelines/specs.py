@@ -6,16 +6,19 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._arguments import convert
 from strandline._pipelines.grid import DAY, Grid
-from strandline._pipelines.sql import Sql, parsed
+from strandline._pipelines.sql import Sql, of_all
 from strandline.errors import StrandlineError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    import pyarrow as pa
 
 _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
 # The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
@@ -45,12 +48,15 @@ class PipelineStatus(_Counts):
     A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
     These two include the rows that an earlier run has left waiting.
 
+    ``waits_for`` names the partition, the topic or the earlier pipeline that it waits for, and what ends the wait.
+
     The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
     """
 
     used = 0
     waiting = 0
     wal_bytes: int | None = None
+    waits_for: str | None = None
 
     @property
     def closed_at(self) -> datetime | None:
@@ -63,7 +69,8 @@ class PipelineStatus(_Counts):
     def __repr__(self) -> str:
         """Show all counts."""
         wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
-        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting}{wal})"
+        wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
+        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
@@ -92,6 +99,25 @@ def grid_of(window: object, zone: object) -> Grid | None:
         sentence = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
         raise ValueError(sentence)
     return None if size is None else Grid(size, 0, name)
+
+
+def windows_of_arguments(window: object, every: object, zone: object) -> dict[str, Any]:
+    """Return the fields of a `Spec` for these arguments."""
+    if isinstance(window, Sessions):
+        if every is not None or zone is not None:
+            sentence = "window is sessions(...): it takes neither every nor zone"
+            raise ValueError(sentence)
+        return {"grid": Grid(1), "sessions": window}
+    grid = grid_of(window, zone)
+    if every is None:
+        return {"grid": grid}
+    if grid is None or not grid.is_fixed:
+        sentence = f'every is {every!r}: it needs a window of a fixed length, such as "10m", without a zone'
+        raise ValueError(sentence)
+    if not 0 < (step := millis("every", every, is_exact=True)) <= grid.size:
+        sentence = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
+        raise ValueError(sentence)
+    return {"grid": Grid(step), "overlap": grid.size - step}
 
 
 def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -133,6 +159,7 @@ class Rows:
     before: int = 0
     after: int = 0
     options: dict[str, Any] = field(default_factory=dict)
+    unit: str | None = None
 
     @property
     def time_source(self) -> str:
@@ -159,11 +186,29 @@ class Table:
 
 
 @dataclass(frozen=True)
+class State:
+    """An input with rows by key that the pipeline's own results replace; created by `state`."""
+
+    key: list[str]
+    schema: pa.Schema
+    ttl: int | None = None
+
+
+@dataclass(frozen=True)
+class Sessions:
+    """Windows that end after a pause in the rows of a key; created by `sessions`."""
+
+    gap: int
+    by: list[str]
+    longest: int | None = None
+
+
+@dataclass(frozen=True)
 class Spec:
     """A pipeline. Durations are in milliseconds."""
 
     name: str
-    query: str | Callable[..., Any]
+    query: str | dict[str, str] | Callable[..., Any]
     rows: dict[str, Rows]
     tables: dict[str, Table]
     output: str | None
@@ -176,15 +221,32 @@ class Spec:
     batch_rows: int
     memory: int
     keep_key: bool = True
+    states: dict[str, State] = field(default_factory=dict)
+    tombstones: str | Mapping[str, str] | None = None
+    # With sessions, the grid has milliseconds. With overlapping windows it has their starts, and each window is longer
+    # than a step of the grid by `overlap`.
+    sessions: Sessions | None = None
+    overlap: int = 0
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
-        has_margins = any(rows.before or rows.after for rows in self.rows.values())
+        has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
         for is_wrong, sentence in [
             (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
             (not self.rows, "it needs at least one input of rows"),
             (self.window == 0, "window must be at least 1 ms"),
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
+            (has_margins and (self.sessions or self.overlap), "before and after need tumbling windows"),
+            (has_margins and any(it.ttl for it in self.states.values()), "ttl does not work with before and after"),
+            (
+                not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(it), re.ASCII) for it in self.states),
+                "the name of a state is part of a topic's name, so it must have only letters, digits, _, . and -",
+            ),
+            ({*map(type, statements)} != {str}, "a query that is a dict must have an SQL statement for each result"),
+            (
+                isinstance(self.query, dict) and self.output not in (None, *self.query),
+                f"its query is a dict, and has no statement for the output {self.output}",
+            ),
             (self.batch_rows < 1, "batch_rows must be at least 1"),
             (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
             (self.output == self.state_topic, "its output must not be the topic of its state"),
@@ -203,13 +265,46 @@ class Spec:
 
     @property
     def window(self) -> int | None:
-        """The length of a window."""
+        """The time between the starts of two windows."""
         return None if self.grid is None else self.grid.size
 
     @property
+    def has_margins(self) -> bool:
+        """Whether an input has `before` or `after`."""
+        return any(rows.before or rows.after for rows in self.rows.values())
+
+    def after(self, name: str) -> int:
+        """Return for how long after the start of the next window a call needs the rows of an input."""
+        return self.rows[name].after + self.overlap
+
+    def session_sources(self, name: str) -> list[str]:
+        """Return the columns of an input that identify its sessions, before `columns=` renames them."""
+        by = self.sessions.by if self.sessions is not None and name in self.rows else []
+        return [source_of(self.rows[name].options, it) for it in by]
+
+    @cached_property
     def sql(self) -> Sql | None:
         """The facts about its SQL; `None` for a function."""
-        return parsed(self.query) if isinstance(self.query, str) else None
+        if isinstance(self.query, str | dict):
+            return of_all([self.query] if isinstance(self.query, str) else self.query.values())
+        return None
+
+    def topic_of_state(self, name: str) -> str:
+        """Return the compacted topic with the rows of a `state` input."""
+        return f"{self.state_topic}-{name}"
+
+    def named_outputs(self) -> list[str]:
+        """Return the topics that it is known to write before its query has run."""
+        named = [it for it in self.query if it not in self.states] if isinstance(self.query, dict) else []
+        return [*dict.fromkeys(named if self.output is None else [self.output, *named])]
+
+    def tombstones_of(self, result: str) -> str | None:
+        """Return the column that marks the deletions in a result, if the result has it."""
+        return (
+            self.tombstones
+            if self.tombstones is None or isinstance(self.tombstones, str)
+            else self.tombstones.get(result)
+        )
 
     @property
     def state_topic(self) -> str:
@@ -230,21 +325,31 @@ class Spec:
         settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
         if self.grid is not None and not self.grid.is_fixed:
             settings |= {"months": self.grid.months, "zone": self.grid.zone}
+        if self.overlap:
+            settings["overlap"] = self.overlap
+        if self.sessions is not None:
+            settings["sessions"] = [self.sessions.gap, self.sessions.by, self.sessions.longest]
         return settings
 
     def times(self) -> dict[str, str]:
-        """Return the time column of each input of rows, before `columns=` renames it."""
-        return {name: rows.time_source for name, rows in self.rows.items()}
+        """Return the time column of each input of rows, before `columns=` renames it, with any unit but ms."""
+        units = {name: "" if rows.unit in (None, "ms") else f" in {rows.unit}" for name, rows in self.rows.items()}
+        return {name: rows.time_source + units[name] for name, rows in self.rows.items()}
 
-    def time_names(self) -> list[str]:
-        """Return the names under which a result may have the time columns of the inputs."""
-        return [*dict.fromkeys(it for rows in self.rows.values() for it in (rows.time, *rows.time_names))]
+    def time_names(self) -> dict[str, str | None]:
+        """Return the names under which a result may have the time columns of the inputs, with their units."""
+        return {it: rows.unit for rows in self.rows.values() for it in (rows.time, *rows.time_names)}
 
     def first_like(self, name: str) -> str:
         """Return the first input that reads the same records as this one, and so rejects the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
-            return [rows.topic, rows.time_source, *(rows.options.get(it) for it in _OPTIONS if it != "columns")]
+            return [
+                rows.topic,
+                rows.time_source,
+                rows.unit,
+                *(rows.options.get(it) for it in _OPTIONS if it != "columns"),
+            ]
 
         return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name]))
 
@@ -254,6 +359,8 @@ class Spec:
 
     def key_of(self, topic: str) -> str | list[str] | None:
         """Return the columns that become the key of the records in an output topic."""
+        if topic in self.states and topic != self.output:
+            return None
         return self.key if self.key is None or isinstance(self.key, str | list) else self.key.get(topic)
 
     def keys_of(self, topic: str) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import lru_cache
 from itertools import pairwise
@@ -53,6 +53,15 @@ def parsed(text: str) -> Sql:
     kinds = [kind for kind, _ in statements]
     is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
     return Sql(words, frozenset(kinds), reads_windows, is_ordered, _columns(last) if is_plain and last else None)
+
+
+def of_all(texts: Iterable[str]) -> Sql:
+    """Return the facts about several queries together."""
+    words, kinds, reads_windows, is_ordered, columns = zip(*map(parsed, texts), strict=True)
+    union = frozenset[str]().union
+    return Sql(
+        union(*words), union(*kinds), any(reads_windows), all(is_ordered), None if None in columns else union(*columns)
+    )
 
 
 def _nodes(node: Any) -> Iterator[dict[str, Any]]:

@@ -104,7 +104,9 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
         return {
             "zone was": settings.get("zone"),
             "months in a window were": settings.get("months", 0),
-            "window in ms was": settings["window"],
+            "sessions (gap in ms, by, longest) were": settings.get("sessions"),
+            "window in ms was": settings["window"] and settings["window"] + settings.get("overlap", 0),
+            "every in ms was": settings["window"],
             "lateness in ms was": settings["lateness"],
             "topics of rows were": {name: it[0] for name, it in inputs.items()},
             "time columns were": {name: times.get(name) for name in inputs} if has_window else None,
@@ -124,7 +126,11 @@ def first_ranges(
     Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
     """
     if "start" in saved:
-        if spec.grid is not None and all(it.time_source == "timestamp" for it in spec.rows.values()):
+        if (
+            spec.grid is not None
+            and spec.sessions is None
+            and all(it.time_source == "timestamp" for it in spec.rows.values())
+        ):
             begin = spec.grid.floor(saved["start"])
             found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
             return Start(begin=begin), found

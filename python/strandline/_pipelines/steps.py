@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -11,19 +12,23 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._pipelines import topics
+from strandline._pipelines.changelogs import Changelog
 from strandline._pipelines.checks import Trial
 from strandline._pipelines.idle import Idleness, fed_lanes
 from strandline._pipelines.inputs import Reader, by_partition, search_all, watermark_readers
 from strandline._pipelines.lanes import LATE, NEVER
+from strandline._pipelines.memory import Memory
 from strandline._pipelines.merge import Merge
 from strandline._pipelines.outputs import note_key
 from strandline._pipelines.query import NO_TOPIC, mistakes
+from strandline._pipelines.sessions import SessionWindows, windows_of
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import rejections
 from strandline._pipelines.tables import KeptTable
+from strandline._pipelines.waits import wait_of
 from strandline._pipelines.watermarks import Mark
-from strandline._pipelines.windows import Call, Windows
+from strandline._pipelines.windows import Call
 from strandline.scan import Committed
 
 if TYPE_CHECKING:
@@ -40,6 +45,8 @@ LOG = logging.getLogger("strandline")
 POLL, STEP = 0.02, 0.1
 # How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
 CHORES = 1.0
+# After how many seconds the log names what keeps windows open.
+STALLED = 5.0
 
 
 class QueryFailed(Exception):
@@ -63,7 +70,8 @@ class Steps:
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
         self.watermarks = watermark_readers(spec, self.readers)
-        self.windows = Windows(spec, runner.query.wants_windows, state.get("windows"))
+        self.windows = windows_of(spec, runner.query.wants_windows, state.get("windows"))
+        self.memory = Memory(spec)
         self.merge = Merge(state.get("ranks", {}))
         self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
         self.trial = Trial(runner.query, state.get("checked"))
@@ -72,6 +80,9 @@ class Steps:
         self.origin: dict[str, Any] | None = state.get("origin")
         self.fed: dict[Key, Fed] = {}
         self.known_ends: dict[Key, int] = {}
+        self.drained: list[Key] = []
+        # What it waits for, its last closed window, and since when both are the same.
+        self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = runner.now()
         self.published_wall: int | None = None
@@ -82,6 +93,7 @@ class Steps:
         for name in spec.tables:
             self._table_ends(name)
         topics.check_tables(spec, runner.client)
+        self.changelogs = self._load_changelogs(state.get("changelogs", {}))
         if "windows" not in state:
             self.origin = self.origin or runner.origin or fixed(spec, runner.client, spec.start)
             self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
@@ -91,15 +103,27 @@ class Steps:
         # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
         self._commit([], [])
 
+    def _load_changelogs(self, saved: dict[str, Any]) -> dict[str, Changelog]:
+        spec, kept = self.spec, {}
+        for name, state in spec.states.items():
+            # Integers of any width have the same identity, and so have texts of any layout.
+            kinds = {
+                it: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(it).type)) for it in state.key
+            }
+            kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
+        if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
+            kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
+        return {topic: Changelog(self.store, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()}
+
     def _open_outputs(self, saved: dict[str, Mark]) -> None:
-        spec = self.spec
-        if spec.output is not None:
-            self._open_output(spec.output, saved.get(spec.output))
+        spec, named = self.spec, self.spec.named_outputs()
+        for topic in named:
+            self._open_output(topic, saved.get(topic))
         for topic, mark in saved.items():
             # Only a function may write other topics than the output.
-            if topic != spec.output and spec.sql is None and topics.exists(self.runner.client, topic):
+            if topic not in named and spec.sql is None and topics.exists(self.runner.client, topic):
                 self._open_output(topic, mark)
-            elif topic != spec.output:
+            elif topic not in named:
                 self.store.retire(topic)
         if spec.window is not None or any(it.options["errors"] == "column" for it in spec.rows.values()):
             topics.try_rejected(self.store)
@@ -126,7 +150,7 @@ class Steps:
             runner.check_state_topic()
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
-        runner.report(lag=lag)
+        runner.report(lag=lag, waits_for=self._wait(ends))
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
@@ -136,6 +160,17 @@ class Steps:
             self._finish()
             return None
         return max(POLL, self.committed_at + STEP - runner.now())
+
+    def _wait(self, ends: dict[Key, int]) -> str | None:
+        """Return what keeps the windows open, and log it if it has stalled the pipeline for a while."""
+        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
+        read = [key for key, end in ends.items() if windows.lanes[key].next >= end]
+        wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
+        if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
+            self.stall = (*found, self.runner.now())
+        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALLED:
+            self.runner.log_once(wait.reason, f"waits for {wait.reason}")
+        return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
     def _ends(self) -> dict[Key, int]:
         """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
@@ -194,11 +229,13 @@ class Steps:
         was_recovering, before = windows.is_recovering, self._progress()
         rejected = self._add(ranges, targets)
         windows.recover()
-        drained = self._drained(ends)
+        drained = self.drained = self._drained(ends)
         if not was_recovering:
             self._move_idle(drained, has_backlog=any(windows.lanes[key].next < end for key, end in targets.items()))
         has_advanced = self._progress() != before
-        self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
+        # The wall clock moves the frontiers of sessions all the time, which is not worth a commit in each step.
+        if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
+            self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
         if was_recovering:
             self.runner.report(waiting=windows.waiting)
         if ranges and (held := windows.held_bytes) > spec.memory:
@@ -272,24 +309,28 @@ class Steps:
 
     def _results(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
+        written = [it for piece in self.memory.pieces(call, empty) for it in self._results_of_piece(piece, whereabouts)]
+        for topic, table in written:
+            note_key(self.key_forms, topic, table, self.spec.key_of(topic))
+            if (mark := self._open_output(topic)) is not None:
+                mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
+        return written
+
+    def _results_of_piece(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+        empty = {name: self.readers[name].empty() for name in self.spec.rows}
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
         run = partial(self.runner.query, empty=empty, tables=tables)
         try:
-            if NO_TOPIC in (results := run(call)):
+            if NO_TOPIC in (results := self.memory.call(call, empty, lambda state: run(call, tables=tables | state))):
                 raise self.spec.needs_output()
         except BaseException as error:
             if isinstance(error, mistakes()) and search_all(self.readers.values()):
-                return self._results(call, whereabouts)
+                return self._results_of_piece(call, whereabouts)
             error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
         self.trial.check(call, results, run)
         self.origin, self.has_tried_query = None, True
-        written = [(topic, table) for topic, table in results.items() if table.num_rows]
-        for topic, table in written:
-            note_key(self.key_forms, topic, table, self.spec.key_of(topic))
-            if (mark := self._open_output(topic)) is not None:
-                mark.note(table, call, self.spec.time_names())
-        return written
+        return [(topic, table) for topic, table in results.items() if table.num_rows]
 
     def _try_query(self) -> None:
         """Warn of a mistake in the SQL as soon as the inputs have columns, because a first window may take a day."""
@@ -300,7 +341,9 @@ class Steps:
             self.has_tried_query = True
             try:
                 empty = {name: reader.empty() for name, reader in self.readers.items()}
-                query(Call({name: [] for name in self.spec.rows}), empty, {name: empty[name] for name in self.tables})
+                tables = {name: empty[name] for name in self.tables}
+                tables |= {name: state.schema.empty_table() for name, state in self.spec.states.items()}
+                query(Call({name: [] for name in self.spec.rows}), empty, tables)
             except errors.KafkaError:
                 raise
             except Exception as error:  # a later record may have the column that is missing
@@ -366,6 +409,7 @@ class Steps:
             for key in windows.lanes:
                 windows.move([key], closing[key[0]])
             self._close([], self._progress() != before, self._whereabouts({}))
+            self.runner.report(waits_for=None)
         elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
@@ -387,6 +431,7 @@ class Steps:
             "origin": self.origin,
             "checked": self.trial.state(),
             "keys": self.key_forms,
+            "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
         offsets: dict[tuple[str, int], int] = {}
         for (name, partition), lane in windows.lanes.items():
@@ -398,7 +443,8 @@ class Steps:
             mark.time, mark.quiet = windows.watermark, quiet
         self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
         runner.check_state_topic()
-        self.store.commit(results, rejected, state, offsets, marks)
+        changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
+        self.store.commit(results, rejected, state, offsets, marks, changes)
         status = runner.status
         runner.report(
             read=status.read + windows.read,
@@ -406,7 +452,7 @@ class Steps:
             written=status.written + sum(table.num_rows for _, table in results),
             rejected=status.rejected + sum(table.num_rows for table in rejected),
             waiting=windows.waiting,
-            closed=windows.closed,
+            closed=None if windows.closed is None else windows.closed + self.spec.overlap,
         )
         windows.read = windows.used = 0
         for table in rejected:

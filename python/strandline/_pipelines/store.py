@@ -17,6 +17,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._pipelines import states
@@ -29,7 +30,7 @@ from strandline._pipelines.watermarks import retirement, topic_of
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.watermarks import Mark
@@ -192,18 +193,28 @@ class Store:
         state: Mapping[str, Any],
         offsets: Mapping[tuple[str, int], int],
         marks: Mapping[str, Mark],
+        changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
     ) -> None:
         """Write one step. The marks of the outputs get the offsets of its results, and become part of the state."""
         for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
             self.create(topic)
         with self._producer.transaction() as transaction:
+            for topic, table, options in changes:
+                self._send(topic, table, **options)
             for topic, table in results:
+                marker = (
+                    self.spec.tombstones_of(topic) if self.spec.tombstones_of(topic) in table.column_names else None
+                )
+                if marker is not None and pc.all(table[marker].fill_null(False)).as_py():
+                    self._send_tombstones(topic, table, marker, marks)
+                    continue
                 key, value = self.spec.key_of(topic), table.column_names
                 if not self.spec.keep_key:
                     value = [name for name in value if name not in self.spec.keys_of(topic)]
                 warn_of_float_keys(table, self.spec.keys_of(topic))
+                value = [name for name in value if name != marker]
                 rows = for_schema(table, self.spec.value_format)
-                self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format)
+                self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format, tombstones=marker)
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
             for table in rejected:
@@ -222,6 +233,13 @@ class Store:
                 transaction.send_offsets(self._group, self._offsets)
         self._retired, self._committed_at = [], time.monotonic()
         self._written |= {topic: {0: delivery.result().offset + 1} for topic, delivery in published.items()}
+
+    def _send_tombstones(self, topic: str, table: pa.Table, marker: str, marks: Mapping[str, Mark]) -> None:
+        """Write a result that only deletes. It may have only keys, which must not become the topic's schema."""
+        keys = self.spec.keys_of(topic)
+        self._send(topic, table.select([*keys, marker]), key=self.spec.key_of(topic), value=keys, tombstones=marker)
+        if topic in marks:
+            marks[topic].wrote(self._written[topic])
 
     def heartbeat(self) -> None:
         """Commit the group's offsets again if there has been no step for a while. This writes no record."""

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.columns import KEY, TOMBSTONE
 from strandline._pipelines.fields import concat
 from strandline._pipelines.inputs import by_partition
-from strandline._pipelines.lanes import ERROR, PARTITION, STAMP
+from strandline._pipelines.keyed import last_of_each_key
+from strandline._pipelines.lanes import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
 
 if TYPE_CHECKING:
     from strandline._pipelines.inputs import Ranges, Reader
-
-
-def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
-    """Return the last row of each key that is not null, in their order."""
-    numbered = pa.table({"key": keys, "row": pa.arange(0, rows.num_rows)}).drop_null()
-    return rows.take(numbered.group_by("key", use_threads=False).aggregate([("row", "max")])["row_max"].sort())
 
 
 class KeptTable:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
@@ -12,6 +13,7 @@ from strandline._arguments import convert
 
 # Times beyond the years 1 to 9999 are taken for none.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
+_NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 # The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
 _MILLIS = {*range(9, 16), None}
@@ -30,9 +32,16 @@ def is_time(kind: pa.DataType) -> bool:
     return any(of(kind) for of in kinds)
 
 
-def parse_times(texts: Any) -> Any:
-    """Parse ISO 8601, or milliseconds. A time without a zone is in UTC, and any other text is null."""
+def parse_times(texts: Any, unit: str | None = None) -> Any:
+    """Parse ISO 8601, or numbers of a unit. A time without a zone is in UTC, and any other text is null."""
     texts = texts.cast(pa.large_string()).combine_chunks()
+    if unit is not None:
+        is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
+        numbers = pc.if_else(is_number, texts, None).cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
+        micros = pc.floor(pc.multiply(numbers, pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))))
+        is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
+        parsed = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
+        return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
     # Arrow casts the usual forms without making Python objects.
     if pc.all(pc.ascii_is_decimal(texts)).as_py() and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS:
         return pc.multiply(texts.cast(pa.int64()), 1000).cast(_PARSED)
@@ -44,8 +53,16 @@ def parse_times(texts: Any) -> Any:
     return pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
 
 
-def millis_of(times: Any) -> Any:
-    """Return the milliseconds of timestamps, dates or numbers, rounded down."""
+def millis_of(times: Any, unit: str | None = None) -> Any:
+    """Return the milliseconds of timestamps, dates, texts or numbers of a unit, rounded down."""
+    if is_text(times.type):
+        times = parse_times(times, unit)
+    elif unit in ("us", "ns") and pa.types.is_integer(times.type):
+        times = times.cast(pa.int64(), safe=False).cast(pa.timestamp(unit))
+    elif unit not in (None, "ms") and not pa.types.is_temporal(times.type):
+        # The float of 0.123 s is a little less than that, so it is rounded to the microseconds that it can hold.
+        times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
+        times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
     if pa.types.is_date(times.type):
         times = times.cast(pa.timestamp("ms"))
     if pa.types.is_timestamp(times.type):

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import Mark, topic_of
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
 _WATERMARK_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
+_POLICY_ATTEMPTS = 100
 
 
 def exists(client: Any, topic: str) -> bool:
@@ -28,6 +31,11 @@ def exists(client: Any, topic: str) -> bool:
         return False
 
 
+def has_records(client: Any, topic: str) -> bool:
+    """Return whether a topic exists and its log is not empty."""
+    return exists(client, topic) and client.topic(topic).earliest_offsets() != client.topic(topic).latest_offsets()
+
+
 def configs_of(client: Any, topic: str) -> dict[str, str]:
     """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
     try:
@@ -36,7 +44,7 @@ def configs_of(client: Any, topic: str) -> dict[str, str]:
         return {}
 
 
-def _retention(client: Any, topic: str) -> int | None:
+def retention_of(client: Any, topic: str) -> int | None:
     """Return the milliseconds after which a topic deletes records, if it is known to do so."""
     configs = configs_of(client, topic)
     retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
@@ -48,8 +56,9 @@ def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
     for rows in spec.rows.values():
         # This fails if the topic is missing.
         _ = client.topic(rows.topic).partitions
-        needed = (spec.window or 0) + spec.lateness + rows.before + rows.after
-        if until != "end" and (retention := _retention(client, rows.topic)) is not None and retention < needed:
+        needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
+        needed += 0 if spec.sessions is None else spec.sessions.longest or spec.sessions.gap
+        if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
             sentence = f"retention.ms of topic {rows.topic} is {retention}, and a restart of pipeline"
             advice = 'raise it, or use run(until="end") if the input is complete'
             raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: {advice}")
@@ -58,13 +67,35 @@ def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
 def check_tables(spec: Spec, client: Any) -> None:
     """Warn of a table that retention empties: the own output at once, any other when it has lost records."""
     for name, table in spec.tables.items():
-        if (retention := _retention(client, table.topic)) is None:
+        if (retention := retention_of(client, table.topic)) is None:
             continue
         if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
             sentence = (
                 f"retention.ms of topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
             )
             warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
+
+
+def clear(store: Store, topic: str) -> None:
+    """Delete the records of a topic, if it exists. Kafka refuses that while its policy is only `compact`."""
+    if not exists(store.client, topic):
+        return
+    admin, is_compacted = store.client.admin(), configs_of(store.client, topic).get("cleanup.policy") == "compact"
+    ends = {(topic, partition): -1 for partition in states.ends(store.client.topic(topic))}
+    if not is_compacted:
+        admin.delete_records(ends)
+        return
+    admin.alter_configs(topic=topic, set={"cleanup.policy": "compact,delete"})
+    try:
+        # The leaders learn of the new policy a moment later.
+        for _ in range(_POLICY_ATTEMPTS):
+            with suppress(errors.PolicyViolationError):
+                admin.delete_records(ends)
+                return
+            store.pause(0.1)
+        admin.delete_records(ends)
+    finally:
+        admin.alter_configs(topic=topic, set={"cleanup.policy": "compact"})
 
 
 def _problem_of_writing(store: Store, topic: str, **options: Any) -> str | None:

@@ -27,11 +27,12 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._pipelines.fields import at_path
 from strandline._pipelines.lanes import NEVER, Published
-from strandline._pipelines.times import is_text, is_time, millis_of, parse_times
+from strandline._pipelines.times import is_text, is_time, millis_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Mapping
 
     from strandline._pipelines.windows import Call
 
@@ -67,17 +68,18 @@ class Mark:
         """Return the offset after the writer's last record in a partition."""
         return self.ends[partition] if partition < len(self.ends) else 0
 
-    def note(self, result: pa.Table, call: Call, texts: Collection[str]) -> None:
-        """Check which columns of a result have the times of its call. Only the columns `texts` are parsed."""
+    def note(self, result: pa.Table, call: Call, units: Mapping[str, str | None]) -> None:
+        """Check which columns of a result have the times of its call. Only the columns in `units` are parsed."""
         self.rows += result.num_rows
-        for name, cells in zip(result.column_names, result.columns, strict=True):
+        named = {name: cells for name in units if (cells := at_path(result, name)) is not None}
+        for name, cells in (dict(zip(result.column_names, result.columns, strict=True)) | named).items():
             if name in self.others or cells.null_count == len(cells):
                 continue
-            if name in texts and is_text(cells.type):
-                cells = parse_times(cells)
-            if is_time(cells.type):
-                found = pc.min_max(millis_of(cells)).as_py()
-                is_within = found["min"] is not None and call.start <= found["min"] and found["max"] <= call.end
+            if is_time(cells.type) or (name in units and is_text(cells.type)):
+                spans = (pc.min_max(millis_of(cells, unit)).as_py() for unit in {units.get(name), None})
+                is_within = any(
+                    it["min"] is not None and call.start <= it["min"] <= it["max"] <= call.end for it in spans
+                )
                 self.columns = [it for it in self.columns if it != name] + [name] * is_within
                 self.others += [] if is_within else [name]
 

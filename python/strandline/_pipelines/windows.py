@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import (
     CLOCK,
+    END,
     ENDLESS,
     ERROR,
     LATE,
@@ -23,14 +24,16 @@ from strandline._pipelines.lanes import (
     OFFSET,
     REASON,
     STAMP,
+    START,
     TEXT,
     TIME,
     TOO_EARLY,
     Lane,
     between,
+    floor,
     plausible,
 )
-from strandline._pipelines.merge import merged
+from strandline._pipelines.merge import RANK, merged
 from strandline._pipelines.specs import PipelineError
 
 if TYPE_CHECKING:
@@ -42,6 +45,8 @@ if TYPE_CHECKING:
 
 # The most windows in a call of a query that also gets the empty ones.
 MAX_WINDOWS = 100_000
+# About the most rows in a call with several overlapping windows.
+MAX_COPIES = 1_000_000
 
 
 @dataclass(frozen=True)
@@ -68,6 +73,7 @@ class Start:
 class Call:
     """The arguments of one call of the query: the rows by input, and the windows from `start` to `end`.
 
+    Overlapping windows count by their starts, and sessions by their ends.
     Without a window, `start` and `end` are the least and the greatest time of the rows.
     """
 
@@ -84,7 +90,11 @@ class Call:
         """Return the call for the windows from `start` to `end`."""
         rows = {}
         for name, tables in self.rows.items():
-            parts = (between(table, start - spec.rows[name].before, end + spec.rows[name].after) for table in tables)
+            if spec.grid is None or spec.sessions is not None:
+                timed = (moments(spec, self, table) for table in tables)
+                parts = (it.filter(pc.and_(pc.greater_equal(at, start), pc.less(at, end))) for it, at in timed)
+            else:
+                parts = (between(it, start - spec.rows[name].before, end + spec.after(name)) for it in tables)
             rows[name] = [part for part in parts if part.num_rows]
         return Call(rows, start, end)
 
@@ -94,8 +104,31 @@ class Call:
         return sum(between(table, self.start, self.end).num_rows for table in tables)
 
 
+def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+    """Return rows, each as often as it is in a window of the call, and the starts of those windows."""
+    if spec.grid is None or spec.sessions is not None:
+        return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
+    if not spec.overlap:
+        return rows, floor(rows[TIME], spec.grid)
+    times, every = rows[TIME].combine_chunks(), spec.grid.size
+    firsts = pc.max_element_wise(floor(pc.subtract(times, spec.overlap), spec.grid), call.start)
+    ends = pc.min_element_wise(pc.add(floor(times, spec.grid), every), call.end)
+    counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
+    offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
+    copies = pa.arange(0, offsets[-1].as_py())
+    row = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
+    return rows.take(row), pc.add(firsts.take(row), pc.multiply(pc.subtract(copies, offsets.take(row)), every))
+
+
+def moments(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+    """Return the rows of a call, and for each the time that decides which call has it."""
+    if spec.grid is None:
+        return rows, rows[RANK]
+    return in_their_windows(spec, call, rows) if spec.sessions is None else (rows, pc.subtract(rows[END], 1))
+
+
 class Windows:
-    """The lanes of a pipeline, and the end of its last closed window."""
+    """The lanes of a pipeline. `closed` is the start of its first open window."""
 
     def __init__(self, spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> None:
         """Create it, or restore it from `state()`. With `wants_empty`, windows without rows get calls too."""
@@ -120,7 +153,7 @@ class Windows:
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Its rows of closed windows are late."""
-        moves = [] if self.closed is None else [(offset, self.closed + self.spec.lateness)]
+        moves = [] if self.closed is None else [(offset, self.closed + self.spec.overlap + self.spec.lateness)]
         self.lanes[name, partition] = Lane(next=offset, moves=moves)
 
     @property
@@ -163,15 +196,13 @@ class Windows:
         """Return the end of the last window that a lane of an input lets close at this clock."""
         if (grid := self.spec.grid) is None or clock == NEVER:
             return clock
-        return grid.floor(self.frontier(clock) - self.spec.rows[name].after)
+        return grid.floor(self.frontier(clock) - self.spec.after(name))
 
     def closing_clock(self, name: str) -> int:
         """Return the least clock at which a lane of an input lets all windows with rows close."""
         if (grid := self.spec.grid) is None:
             return max(lane.latest for lane in self.lanes.values())
-        return (
-            grid.ceil(self.span(grid)[1] + self.spec.rows[name].after) + self.spec.lateness if self.waiting else NEVER
-        )
+        return grid.ceil(self.span(grid)[1] + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
 
     def slowest(self, without: Collection[Key] = ()) -> list[Key]:
         """Return the lanes that keep the next window open. Idle lanes follow the others, so they are left out."""
@@ -255,18 +286,29 @@ class Windows:
         start = self.closed if self.closed is not None else self.span(grid)[0]
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
+            stop = min(stop, self._affordable(grid, start))
             call = self._held().part(self.spec, start, stop)
             self.closed = start = stop
             self._forget(stop)
             self.used += (count := call.in_windows())
-            if count or self.wants_empty:
+            if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
+
+    def _affordable(self, grid: Grid, start: int) -> int:
+        """Return where a call must end, so that the copies of rows for overlapping windows fit into memory."""
+        most = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
+        if not self.spec.overlap or self.waiting <= most:
+            return ENDLESS
+        times = pa.concat_arrays([it for lane in self.lanes.values() for rows in lane.held for it in rows[TIME].chunks])
+        # The windows before this one have at most `most` rows, and one window has no copies.
+        fitting = grid.floor(times.sort()[most].as_py() - self.spec.overlap)
+        return max(fitting, start + grid.size * max(1, MAX_COPIES // len(times)))
 
     def whole(self) -> Call:
         """Return one call with all held rows, also those of open windows."""
         held = self._held()
         if (grid := self.spec.grid) is None:
-            names = None if self.spec.sql is None else self.spec.sql.columns
+            names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
             rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
             return Call(rows, *self._times())
         first, last = self.span(grid)
@@ -291,7 +333,7 @@ class Windows:
     def span(self, grid: Grid) -> tuple[int, int]:
         """Return the start of the first window with a held row, and the end of the last one."""
         first, last = self._times()
-        first, last = max(grid.floor(first), self.start.begin), grid.end(last)
+        first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
             sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows from the time {first} on"
             raise PipelineError(f"{sentence}, too many for a query on the empty ones: start after the oldest rows")

@@ -12,6 +12,7 @@ from typing import Any
 
 import duckdb
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
@@ -25,9 +26,9 @@ from support.waiting import until
 SEEDS = range(TIMES)
 SIZE, LATENESS, MARGIN = 1000, 300, 700
 SCHEMA = pa.schema({"id": pa.int64(), "ts": pa.int64(), "who": pa.string(), "amount": pa.int64()})
-ACCEPTED = f"""FROM {{}} QUALIFY ts IS NOT NULL
+ACCEPTED = f"""FROM {{0}} QUALIFY ts IS NOT NULL
     AND coalesce(ts >= (max(ts) OVER (PARTITION BY partition ORDER BY "offset"
-    ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) - {LATENESS}) // {SIZE} * {SIZE}, true)"""
+    ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) - {LATENESS}) // {{1}} * {{1}}, true)"""
 # The query of each job, and the topic and the margins of its second input.
 JOBS: dict[str, tuple[str, tuple[str, int, int] | None]] = {
     "window": (
@@ -101,7 +102,7 @@ def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: fl
     monkeypatch.setattr(Store, "_send", sending)
 
 
-def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: str, **options: Any) -> None:
+def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: Any, **options: Any) -> None:
     for topic in topics:
         cluster.create_topic(topic, partitions=3)
     for _ in feed(cluster, topics, chance, pieces=2 if len(SEEDS) == 1 else 5):
@@ -116,13 +117,13 @@ def read(cluster: sl.Cluster, topic: str, **options: Any) -> Any:
     return cluster.topic(topic).scan(value="json", headers=False, **options).to_pyarrow()
 
 
-def oracle(cluster: sl.Cluster, topics: dict[str, str]) -> duckdb.DuckDBPyConnection:
+def oracle(cluster: sl.Cluster, topics: dict[str, str], size: int = SIZE) -> duckdb.DuckDBPyConnection:
     """Return a database with the accepted rows of each input, and with its whole log."""
     database = duckdb.connect()
     for name, topic in topics.items():
         database.register(f"log_{name}", read(cluster, topic, schema=SCHEMA))
         start = f"epoch_ms(ts // {SIZE} * {SIZE}) AS window_start"
-        database.execute(f"CREATE TABLE {name} AS SELECT *, {start} FROM ({ACCEPTED.format(f'log_{name}')})")
+        database.execute(f"CREATE TABLE {name} AS SELECT *, {start} FROM ({ACCEPTED.format(f'log_{name}', size)})")
     return database
 
 
@@ -169,6 +170,68 @@ def test_totals_in_the_own_output_count_each_row_once(
     run_through(own, chance, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")
     expected = oracle(own, {"a": "a"}).sql("SELECT who, sum(amount) FROM log_a WHERE who IS NOT NULL GROUP BY who")
     assert {row["who"]: row["total"] for row in read(own, "out").to_pylist()} == dict(expected.fetchall())
+
+
+BY_WINDOW = """SELECT epoch_ms(window_start) AS s, epoch_ms(window_end) AS e, who, count(*) AS n, sum(id)::BIGINT AS ids
+    FROM a GROUP BY ALL"""
+# Follows each key from row to row, with the start of the row's session.
+SESSIONS = """WITH RECURSIVE numbered AS (SELECT *, row_number() OVER (PARTITION BY who ORDER BY ts) AS n FROM a),
+    walk AS (
+        SELECT who, n, id, ts, ts AS s FROM numbered WHERE n = 1 UNION ALL
+        SELECT who, b.n, b.id, b.ts, if(b.ts >= least(walk.ts + 350, s + {0}), b.ts, s)
+        FROM walk JOIN numbered b USING (who) WHERE b.n = walk.n + 1)
+    SELECT s, least(max(ts) + 350, s + {0}) AS e, who, count(*) AS n, sum(id) AS ids FROM walk GROUP BY who, s"""
+OVERLAPPING = """SELECT s, s + 1000 AS e, who, count(*) AS n, sum(id) AS ids
+    FROM a JOIN range(90_000, 200_000, 300) AS starts(s) ON s <= ts AND ts < s + 1000 GROUP BY ALL"""
+RUNNING = {
+    "out": """SELECT id, who,
+            coalesce(total, 0) + sum(amount) OVER (PARTITION BY who ORDER BY ts, id, partition) AS total
+        FROM a LEFT JOIN totals USING (who)""",
+    "totals": """SELECT who, coalesce(any_value(total), 0) + sum(amount) AS total
+        FROM a LEFT JOIN totals USING (who) GROUP BY who""",
+}
+# A total begins again after a pause between the windows of its key.
+TOTALS = """WITH marked AS (SELECT *, coalesce(ts // 100 - lag(ts // 100) OVER w >= {0} // 100, true)::INT AS new FROM a
+        WINDOW w AS (PARTITION BY who ORDER BY ts, id, partition)),
+    lives AS (SELECT *, sum(new) OVER (PARTITION BY who ORDER BY ts, id, partition) AS life FROM marked)
+    SELECT id, who, sum(amount) OVER (PARTITION BY who, life ORDER BY ts, id, partition) AS total FROM lives"""
+TOTAL = {"who": pa.string(), "total": pa.int64()}
+# The query and the options of each pipeline, the step of its frontier, and the query of the oracle.
+REMEMBERING: dict[str, tuple[Any, dict[str, Any], int, str]] = {
+    "sessions": (BY_WINDOW, {"window": sl.sessions("350ms", by="who")}, 1, SESSIONS.format(10**9)),
+    "longest": (BY_WINDOW, {"window": sl.sessions("350ms", by="who", longest="500ms")}, 1, SESSIONS.format(500)),
+    "overlapping": (BY_WINDOW, {"window": "1s", "every": "300ms"}, 300, OVERLAPPING),
+    "state": (RUNNING, {"window": "100ms", "totals": sl.state(key="who", schema=TOTAL)}, 100, TOTALS.format(10**9)),
+    "ttl": (
+        RUNNING,
+        {"window": "100ms", "totals": sl.state(key="who", schema=TOTAL, ttl=0.4)},
+        100,
+        TOTALS.format(400),
+    ),
+}
+
+
+@pytest.mark.parametrize("job", REMEMBERING)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_state_sessions_and_overlapping_windows_give_the_rows_of_the_oracle(
+    own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, job: str, seed: int
+) -> None:
+    chance, (query, options, step, of_oracle) = random.Random(f"{job}{seed}"), REMEMBERING[job]
+    crash_often(monkeypatch, chance, rate=0.15)
+    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)} | {it: options[it] for it in options if it == "totals"}
+    options = {it: options[it] for it in options if it != "totals"} | {"inputs": inputs, "lateness": f"{LATENESS}ms"}
+    run_through(own, chance, ["a"], query, **options)
+
+    database = oracle(own, {"a": "a"}, step)
+    database.execute("DELETE FROM a WHERE id = -1")
+    expected = database.sql(of_oracle)
+    rows = Counter(expected.fetchall())
+    assert len(rows) > 10
+    assert rows_of(read(own, "out"), expected.columns) == rows
+    with pytest.warns(UserWarning, match="rejects"):
+        shown = own.pipeline("p", query, output="out", **options).preview(frame="pyarrow")
+    shown = shown["out"] if isinstance(shown, dict) else shown
+    assert rows_of(shown.filter(pc.field("who") != "end"), expected.columns) == rows
 
 
 # Each pipeline of a chain: its query, its time column and its window.

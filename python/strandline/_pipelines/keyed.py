@@ -1,0 +1,107 @@
+"""Rows by key in memory, whose changes a step commits to a compacted topic. It has no I/O.
+
+A lookup and a change cost the same for any number of keys: a dict has the position of each key's row in a list of
+tables, to which changes are appended. The tables are rewritten once most of their rows are outdated.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+# Tables of so many rows are not joined, because a column of text holds 2 GiB at most.
+_FULL = 1 << 18
+
+
+def as_bytes(values: Any) -> Any:
+    """Return the bytes of a column, or those of its text."""
+    if pa.types.is_nested(values.type):
+        return pa.array([None if it is None else repr(it).encode() for it in values.to_pylist()], pa.large_binary())
+    is_bytes = pa.types.is_large_binary(values.type) or pa.types.is_binary(values.type)
+    return (values if is_bytes else values.cast(pa.large_string())).cast(pa.large_binary())
+
+
+def identities(columns: Iterable[Any]) -> Any:
+    r"""Return bytes that are equal for equal keys: the texts of the columns between commas, and `\N` for null."""
+    texts = (pc.replace_substring(pc.replace_substring(as_bytes(it), "\\", "\\\\"), ",", "\\,") for it in columns)
+    return pc.binary_join_element_wise(*(it.fill_null(b"\\N") for it in texts), pa.scalar(b",", pa.large_binary()))
+
+
+def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
+    """Return the last row of each key that is not null, in their order."""
+    numbered = pa.table({"key": keys, "row": pa.arange(0, rows.num_rows)}).drop_null()
+    return rows.take(numbered.group_by("key", use_threads=False).aggregate([("row", "max")])["row_max"].sort())
+
+
+class KeyedRows:
+    """The last row of each key. Beside its fields, a row has `KEY`, and in `TIME` the time from which `ttl` counts."""
+
+    def __init__(self, fields: pa.Schema, ttl: int | None) -> None:
+        """Create it without rows."""
+        self.fields, self.ttl, self.clock = fields, ttl, NEVER
+        self.schema = pa.schema([*fields, (KEY, pa.large_binary()), (TIME, pa.int64())])
+        # The rows that were put since the last commit, with the column `TOMBSTONE`.
+        self.changes: list[pa.Table] = []
+        self._positions: dict[bytes, int] = {}
+        self._tables: list[pa.Table] = []
+        self._swept_at = NEVER
+
+    def __len__(self) -> int:
+        """Return the number of keys."""
+        return len(self._positions)
+
+    def get(self, keys: Any = None) -> pa.Table:
+        """Return the rows of these distinct keys, or of all, in the order in which they were put."""
+        found = self._positions.values() if keys is None else map(self._positions.get, keys.to_pylist())
+        positions, parts, first = sorted(it for it in found if it is not None), [], 0
+        for table in self._tables:
+            if own := positions[bisect_left(positions, first) : bisect_left(positions, first + table.num_rows)]:
+                parts.append(table.take(pc.subtract(pa.array(own, pa.int64()), first)))
+            first += table.num_rows
+        return pa.concat_tables(parts) if parts else self.schema.empty_table()
+
+    def put(self, rows: pa.Table) -> None:
+        """Replace the rows of keys, or delete those with `TOMBSTONE`, and note the change."""
+        if TOMBSTONE not in rows.column_names:
+            rows = rows.append_column(TOMBSTONE, pa.repeat(False, rows.num_rows))
+        if rows.num_rows:
+            self.changes.append(self.restore(rows))
+
+    def restore(self, rows: pa.Table) -> pa.Table:
+        """Apply changes in their order, and return the last one of each key."""
+        rows = last_of_each_key(rows, rows[KEY])
+        for key in rows[KEY].filter(rows[TOMBSTONE]).to_pylist():
+            self._positions.pop(key, None)
+        self._append(rows.filter(pc.invert(rows[TOMBSTONE])).select(self.schema.names).cast(self.schema))
+        if sum(map(len, self._tables)) > 3 * len(self) + 4096:
+            current, self._tables = self.get(), []
+            for first in range(0, current.num_rows, _FULL):
+                self._append(current[first : first + _FULL])
+        return rows
+
+    def _append(self, rows: pa.Table) -> None:
+        tables, first = self._tables, sum(map(len, self._tables))
+        self._positions.update(zip(rows[KEY].to_pylist(), range(first, first + rows.num_rows), strict=True))
+        tables.append(rows.combine_chunks())
+        while len(tables) > 1 and len(tables[-2]) < min(_FULL, 2 * len(tables[-1]) + 1024):
+            tables[-2:] = [pa.concat_tables(tables[-2:]).combine_chunks()]
+
+    def is_expired(self, rows: pa.Table, times: Any) -> Any:
+        """Return for each row whether its `ttl` has passed at a time."""
+        return pc.less_equal(pc.add(rows[TIME], pa.scalar(self.ttl, pa.int64())), times).fill_null(False)
+
+    def advance(self, clock: int) -> None:
+        """Move the clock. Expired keys are deleted once for each `ttl`, so each row is looked at twice at most."""
+        self.clock = max(self.clock, clock)
+        if self.ttl is not None and self.clock >= self._swept_at + self.ttl:
+            rows, self._swept_at = self.get(), self.clock
+            rows = rows.filter(self.is_expired(rows, self.clock))
+            self.put(rows.append_column(TOMBSTONE, pa.repeat(True, rows.num_rows)))

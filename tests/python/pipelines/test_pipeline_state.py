@@ -1,0 +1,293 @@
+"""State by key, tombstones, sessions, overlapping windows, paths and units of times, and what a pipeline waits for."""
+
+import datetime as dt
+import math
+import pickle
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._pipelines.keyed import KeyedRows
+from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
+from strandline._pipelines.runner import Runner
+from strandline._pipelines.store import Store
+from support.pipelines import pipeline, send, written
+
+TOTAL = {"user": pa.string(), "n": pa.int64()}
+ADD = "SELECT user, sum(n)::BIGINT AS n FROM (SELECT user, n FROM totals UNION ALL SELECT user, n FROM a) GROUP BY user"
+BOUNDS = "SELECT epoch_ms(window_start) AS s, epoch_ms(window_end) AS e, count(*) AS n FROM a GROUP BY ALL"
+
+
+@pytest.fixture
+def own() -> Iterator[sl.Cluster]:
+    with sl.Cluster() as cluster:
+        yield cluster
+
+
+def feed(cluster: sl.Cluster, *rows: dict[str, Any], topic: str = "a") -> None:
+    with cluster.producer(linger_ms=0) as producer:
+        for row in rows:
+            producer.send(topic, row)
+
+
+def records(cluster: sl.Cluster, topic: str) -> list[tuple[Any, bool]]:
+    """Return the key of each record, and whether it has a value."""
+    table = cluster.topic(topic).to_pyarrow(key_format="text", columns=["key", "value"])
+    return [(row["key"], row["value"] is not None) for row in table.to_pylist()]
+
+
+def applied(query: Any, frame: dict[str, Any], rows: Any = None, **options: Any) -> Any:
+    inputs = {"a": rows or sl.rows("a", time="ts")} | options.pop("states", {})
+    return sl.Pipeline(None, "p", query, inputs=inputs, **options).apply({"a": pa.table(frame)}, frame="pyarrow")
+
+
+def test_a_call_gets_only_its_keys_and_a_reset_empties_the_state(own: sl.Cluster) -> None:
+    got: list[dict[Any, int]] = []
+
+    def count(a: Any, totals: Any) -> dict[str, Any]:
+        got.append(known := dict(zip(*totals.to_pydict().values(), strict=True)))
+        rows = [{"user": it["user"], "n": known.get(it["user"], 0) + 1, "gone": it["gone"]} for it in a.to_pylist()]
+        return {"totals": pa.Table.from_pylist(rows)}
+
+    inputs = {"a": "a", "totals": sl.state(key="user", schema=TOTAL)}
+    counting = own.pipeline("p", count, inputs=inputs, tombstones="gone")
+    for users in (["x", "y", None, "", "\\N"], ["x", None, ""], ["y"], ["y", "x", "\\N"]):
+        feed(own, *({"user": it, "gone": users == ["y"]} for it in users))
+        counting.run(until="latest")
+    assert got == [{}, {"x": 1, None: 1, "": 1}, {"y": 1}, {"x": 2, "\\N": 1}]
+    counting.reset(start="latest")
+    assert records(own, "p-state-totals") == []
+    assert own.topic("p-state-totals").configs()["cleanup.policy"].value == "compact"
+    feed(own, {"user": "x", "gone": False})
+    counting.run(until="latest")
+    assert got[4:] == [{}]
+
+    other = own.pipeline("p", count, inputs={**inputs, "totals": sl.state(key="n", schema=TOTAL)})
+    with pytest.raises(sl.PipelineError, match="the key in topic p-state-totals was"):
+        other.run(until="latest")
+    own.admin().delete_topics(["p-state-totals"])
+    with pytest.raises(sl.PipelineError, match="topic p-state-totals, or its first records, were deleted"):
+        counting.run(until="latest")
+
+
+def test_each_type_of_a_state_survives_a_restart(own: sl.Cluster) -> None:
+    columns = {
+        "key": pa.array([1, 2, 3], pa.int32()),
+        "timestamp": pa.array([1_700_000_000_123_456_789, -1, None], pa.timestamp("ns", "Europe/Berlin")),
+        "naive": pa.array([1, 10**15, None], pa.timestamp("us")),
+        "day": pa.array([dt.date(1, 1, 1), dt.date(2026, 1, 1), None]),
+        "float": pa.array([math.nan, -math.inf, 0.1 + 0.2]),
+        "short": pa.array([0.1, 1e38, -0.0], pa.float32()),
+        "large": pa.array([2**64 - 1, 0, None], pa.uint64()),
+        "exact": pa.array([Decimal("123456789012345678901234.5678"), Decimal(0), None], pa.decimal128(38, 4)),
+        "bytes": pa.array([b"\xff\0", b"abcd", b""]),
+        "text": pa.array(["5", '"\0', "null"], pa.large_string()),
+        "list": pa.array([[1.5, None, math.inf], [], None]),
+        "struct": pa.array([{"a": [True], "b": b"\xfe"}, {"a": None, "b": None}, None]),
+    }
+    rows, got = pa.table(columns), []
+
+    def keep(a: Any, kept: Any) -> dict[str, Any]:
+        got.append(kept)
+        return {"kept": rows}
+
+    inputs = {"a": sl.rows("a", columns=["n"]), "kept": sl.state(key=["key", "day"], schema=rows.schema)}
+    for _ in range(2):
+        feed(own, {"n": 1})
+        own.pipeline("p", keep, inputs=inputs).run(until="latest")
+    assert got[1].schema == rows.schema
+    assert repr(got[1].drop_columns("timestamp").to_pylist()) == repr(rows.drop_columns("timestamp").to_pylist())
+    assert got[1]["timestamp"] == rows["timestamp"]
+
+
+@pytest.mark.parametrize("batch_rows", [2, 1000])
+def test_ttl_counts_from_the_last_row_of_a_key_for_any_slices(own: sl.Cluster, batch_rows: int) -> None:
+    events = [("x", 0), ("y", 10), ("x", 999), ("y", 1010), ("x", 1998), ("x", 2998), ("z", 9000)]
+    feed(own, *({"user": user, "ts": time} for user, time in events))
+    new = "SELECT user, min(ts) AS ts FROM a ANTI JOIN seen USING (user) GROUP BY user"
+    inputs = {"a": sl.rows("a", time="ts"), "seen": sl.state(key="user", schema={"user": pa.string()}, ttl="1s")}
+    first = own.pipeline("p", {"out": new, "seen": new}, inputs=inputs, batch_rows=batch_rows)
+    first.run(until="latest")
+    assert sorted(written(own)) == [0, 10, 1010, 2998, 9000]
+    assert dict(records(own, "p-state-seen")) == {"x": False, "y": False, "z": True}
+    assert first.preview(frame="pyarrow")["seen"].to_pylist() == [{"user": "z"}]
+
+
+def test_a_state_whose_key_the_rows_lack_is_given_whole() -> None:
+    states = {"sums": sl.state(key="parity", schema={"parity": pa.int8(), "n": pa.int64()}, ttl="1h")}
+    query = "SELECT parity, sum(n) AS n FROM (FROM sums UNION ALL SELECT n % 2, n FROM a) GROUP BY ALL ORDER BY ALL"
+    found = applied({"sums": query}, {"n": range(10), "ts": range(10)}, states=states)
+    assert found["sums"].to_pydict() == {"parity": [0, 1], "n": [20, 25]}
+
+
+def test_rows_by_key_are_those_of_a_dict_and_need_bounded_memory() -> None:
+    chance, rows, model = random.Random(1), KeyedRows(pa.schema({"n": pa.int64()}), None), dict[bytes, int]()
+    for step in range(60):
+        changes = [(b"%d" % chance.randrange(900), step * 1000 + at, chance.random() < 0.2) for at in range(400)]
+        keys, values, deleted = zip(*changes, strict=True)
+        rows.put(pa.table({KEY: keys, "n": values, TOMBSTONE: deleted, TIME: values}))
+        for key, value, is_deleted in changes:
+            model.pop(key, None)
+            model |= {} if is_deleted else {key: value}
+        asked = [b"%d" % it for it in chance.sample(range(900), 50)]
+        assert rows.get(pa.array(asked))["n"].to_pylist() == sorted(model[it] for it in asked if it in model)
+    assert rows.get()["n"].to_pylist() == sorted(model.values())
+    assert sum(map(len, rows._tables)) < 7000
+
+
+def test_mistakes_with_a_state_are_named() -> None:
+    frame, states = (
+        {"user": ["x", "X", "x"], "n": [1, 2, 3], "ts": [1, 2, 3]},
+        {"totals": sl.state(key="user", schema=TOTAL)},
+    )
+    for query, sentence in [
+        ("SELECT user FROM a", "lacks the column 'n'"),
+        ("SELECT user, n / 2 AS n FROM a", "column 'n' of the result for totals does not fit int64"),
+        ("SELECT user, sum(n) AS n FROM a GROUP BY user", "must take the state into account"),
+    ]:
+        with pytest.raises(sl.PipelineError, match=sentence):
+            applied({"totals": query}, frame, states=states)
+    with pytest.warns(UserWarning, match="that its query did not get"):
+        applied({"totals": "SELECT lower(user) AS user, 1 AS n FROM a"}, frame, states=states)
+    with pytest.raises(sl.PipelineError, match="has a column 'gone'"):
+        applied({"totals": ADD}, frame, states=states, tombstones="gone")
+    with pytest.raises(TypeError, match="cannot be stored"):
+        sl.state(key="user", schema={**TOTAL, "span": pa.duration("s")})
+    with pytest.raises(ValueError, match="must name columns of the schema"):
+        sl.state(key="who", schema=TOTAL)
+
+
+@pytest.mark.parametrize("value_format", ["json", "avro"])
+def test_a_result_deletes_keys_also_if_it_has_only_keys(value_format: Any) -> None:
+    def changes(a: Any) -> Any:
+        return a.select(["user", "gone"] if all(a["gone"].to_pylist()) else ["user", "n", "gone"])
+
+    with sl.Cluster(schema_registry=True) as own:
+        options = {"key": "user", "keep_key": False, "tombstones": "gone", "value_format": value_format}
+        for deleted in ([True], [False, True], [True]):
+            feed(own, *({"user": f"u{at}", "n": None if it else at, "gone": it} for at, it in enumerate(deleted)))
+            own.pipeline("p", changes, inputs="a", output="out", **options).run(until="latest")
+        assert records(own, "out") == [("u0", False), ("u0", True), ("u1", False), ("u0", False)]
+        assert own.topic("out").scan(value_format="json" if value_format == "json" else "schema").columns[4:-1] == ["n"]
+
+
+def test_a_reset_warns_of_an_output_that_is_an_input_unless_it_clears_it(own: sl.Cluster) -> None:
+    feed(own, {"user": "x", "n": 5})
+    inputs = {"a": "a", "totals": sl.table("out", key="user", schema=pa.schema(TOTAL))}
+    adding = own.pipeline("p", ADD, inputs=inputs, output="out", key="user")
+    adding.run(until="latest")
+    with pytest.warns(UserWarning, match="input 'totals' of pipeline 'p' is its output out"):
+        adding.reset()
+    adding.reset(clear=True)
+    adding.run(until="latest")
+    assert written(own, column="n") == [5]
+    assert own.topic("out").configs()["cleanup.policy"].value == "compact"
+
+
+def test_a_row_at_the_end_of_a_session_begins_the_next() -> None:
+    frame = {"ts": [0, 999, 1999, 2500, 3000, 3499], "user": ["x"] * 6}
+    found = applied(BOUNDS, frame, window=sl.sessions("1s", by="user", longest="1500ms"))
+    assert [tuple(it.values()) for it in found.to_pylist()] == [(0, 1500, 2), (1999, 3499, 3), (3499, 4499, 1)]
+
+
+def test_a_restart_continues_after_a_session_that_was_cut(own: sl.Cluster) -> None:
+    # The open session of y makes each restart read a part of the closed session of x.
+    window, inputs = sl.sessions("1s", by="user", longest="2s"), {"a": sl.rows("a", time="ts")}
+    visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, output="out", idle=None)
+    for events in ([("x", 0), ("x", 900), ("y", 1500), ("x", 1800), ("x", 2100)], [("x", 2900)]):
+        feed(own, *({"user": user, "ts": time} for user, time in events))
+        visits.run(until="latest")
+    visits.run(until="end")
+    assert [*zip(written(own, column="s"), written(own, column="e"), strict=True)] == [
+        (0, 2000),
+        (1500, 2500),
+        (2100, 3900),
+    ]
+    with pytest.raises(sl.PipelineError, match="its sessions"):
+        own.pipeline("p", BOUNDS, inputs=inputs, window=sl.sessions("2s", by="user"), output="out").run(until="end")
+
+
+@pytest.mark.parametrize("options", [{"window": sl.sessions("1s", by="user")}, {"window": "2s", "every": "1s"}])
+def test_a_chain_takes_the_watermark_of_sessions_and_overlapping_windows(own: sl.Cluster, options: Any) -> None:
+    query = "SELECT window_start AS at, user FROM a GROUP BY ALL"
+    first = own.pipeline("p", query, inputs={"a": sl.rows("a", time="ts")}, output="out", idle=None, **options)
+    inputs = {"a": sl.rows("out", time="at")}
+    second = own.pipeline("q", BOUNDS, inputs=inputs, window="1s", output="counts", idle=None)
+    for times in (range(5000, 9000, 500), range(9000, 12_000, 500)):
+        feed(own, *({"user": user, "ts": time} for time in times for user in ("long", f"u{time}")))
+        first.run(until="latest")
+        status = second.run(until="latest")
+        assert status.rejected == 0
+    if "every" not in options:
+        assert "pipeline 'p', which writes out" in str(status.waits_for)
+    first.run(until="end")
+    assert second.run(until="latest").rejected == 0
+    assert sum(written(own, "counts", "n")) == len(written(own, column="at"))
+
+
+def test_overlapping_windows_are_the_same_in_small_calls(own: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline._pipelines.windows.MAX_COPIES", 4)
+    send(own, [-1, 0, 1000, 1001, 9000], topic="a")
+    query = """SELECT epoch_ms(windows.window_end) AS e, count(ts) AS n
+               FROM windows LEFT JOIN a USING (window_start) GROUP BY e ORDER BY e"""
+    options = {"window": "3s", "every": "1s", "output": "out", "batch_rows": 6}
+    own.pipeline("p", query, inputs={"a": sl.rows("a", time="ts")}, **options).run(until="end")
+    assert written(own, column="e") == [*range(0, 13_000, 1000)]
+    assert written(own, column="n") == [1, 2, 4, 3, 2, 0, 0, 0, 0, 0, 1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("unit", "time"),
+    [
+        ("s", 1_700_000_000.123),
+        ("s", "1700000000.1239"),
+        ("s", "2023-11-14T22:13:20.123Z"),
+        ("ms", 1_700_000_000_123.9),
+        ("us", 1_700_000_000_123_999),
+        ("us", 1_700_000_000_123_999.5),
+        ("ns", 1_700_000_000_123_999_999),
+        ("ns", "1700000000123999999"),
+    ],
+)
+def test_a_time_has_a_path_and_a_unit(unit: Any, time: Any) -> None:
+    rows = sl.rows("a", time="meta.at", unit=unit)
+    query = "SELECT * EXCLUDE (window_start), epoch_ms(window_start) AS s FROM a"
+    expected = [{"meta": {"at": time}, "s": 1_700_000_000_123}]
+    assert applied(query, {"meta": [{"at": time}]}, rows, window="1ms").to_pylist() == expected
+
+
+def test_columns_take_paths_and_a_name_with_a_dot_comes_first(own: sl.Cluster) -> None:
+    stream = own.create_topic("a").stream("earliest", value_format="json", columns=["meta.at"], batch_rows=2)
+    feed(own, {"meta": {"at": 1, "b": {"c": 2, "d": 3}, "b.d": 4, "e": 5}, "meta.e": 6}, {"meta": None})
+    columns = ["meta.at", "meta.b.c", "meta.b.d", "meta.e"]
+    expected = {name: [value, None] for name, value in zip(columns, [1, 2, 4, 6], strict=True)}
+    scan = own.topic("a").scan(value_format="json", columns=columns)
+    assert scan.to_pyarrow().to_pydict() == pickle.loads(pickle.dumps(scan)).to_pyarrow().to_pydict() == expected
+    with stream:
+        assert pa.record_batch(next(stream))["meta.at"][0].as_py() == 1
+    copy = own.pipeline("p", "FROM a", inputs={"a": sl.rows("a", columns=columns)})
+    assert copy.preview(frame="pyarrow").to_pydict() == expected
+    with pytest.raises(ValueError, match=r'there is no column "meta\.x"'):
+        own.topic("a").scan(value_format="json", columns=["meta.x"])
+
+
+def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    own.create_topic("in", num_partitions=2)
+    send(own, [0, 5000])
+    waiting, clock = pipeline(own, idle="30s"), [0.0]
+    runner = Runner(waiting._spec, waiting._query(), own, now=lambda: clock[0])
+    with closing(Store(waiting._spec, own)) as store:
+        steps = runner.begin(store)
+        for clock[0] in (0.0, 6.0):
+            steps.take()
+        assert runner.status.waits_for == "rows of in-1: idle= ends the wait after 30 s without rows"
+        assert f"pipeline 'p' waits for {runner.status.waits_for}" in caplog.messages
+        send(own, [5000], partition=1)
+        steps.take()
+        assert runner.status.waits_for.startswith("later rows of in-0")
