@@ -48,6 +48,7 @@ nav:
           - query.md
           - pipelines.md
           - joins.md
+          - features.md
           - pipeline-service.md
           - postgres-capture.md
           - postgres-sink.md
