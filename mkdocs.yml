@@ -50,6 +50,7 @@ nav:
           - query.md
           - pipelines.md
           - joins.md
+          - features.md
           - pipeline-service.md
           - postgres-capture.md
           - postgres-sink.md

@@ -76,13 +76,13 @@ from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
     from strandline.mirror import Mirror, MirrorStatus
-    from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, table
+    from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
 else:
     # The modules of jobs, with their names.
     _JOBS = {
         "mirror": ("Mirror", "MirrorStatus"),
-        "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "table"),
+        "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
     }
 
@@ -155,6 +155,8 @@ __all__ = [
     "merge",
     "open_log",
     "rows",
+    "sessions",
+    "state",
     "table",
     "types",
 ]

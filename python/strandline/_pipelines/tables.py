@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline._pipelines.columns import KEY, TOMBSTONE
 from strandline._pipelines.fields import concat
 from strandline._pipelines.inputs import by_partition
-from strandline._pipelines.lanes import ERROR, PARTITION, STAMP
+from strandline._pipelines.lanes import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
 from strandline._scans.last_rows import LastRows, Names
 
 if TYPE_CHECKING:
