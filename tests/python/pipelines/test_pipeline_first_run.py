@@ -136,7 +136,7 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
         ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
-        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "multiply seconds by 1000"),
+        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "reads them as seconds"),
         ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], {}, '"value.key"'),
         ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], {}, "is a field, not the end"),
         ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
