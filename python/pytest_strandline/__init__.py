@@ -190,7 +190,7 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
         return
     has_stopped = False
     # Added first, so that it runs after the fixture's own end.
-    request.addfinalizer(lambda: has_stopped and run.clusters.heal())
+    request.addfinalizer(lambda: run.clusters.heal() if has_stopped else None)
     yield
     has_stopped = not run.clusters.are_up()
 

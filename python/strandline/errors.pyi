@@ -1,6 +1,10 @@
 """Kafka's errors, one exception each; a test compares this file with the classes of `errors.py`."""
 
 class StrandlineError(Exception): ...
+class PipelineError(StrandlineError, RuntimeError): ...
+
+class MirrorError(StrandlineError, RuntimeError):
+    topics: dict[str, str]
 
 class KafkaError(StrandlineError):
     code: int
@@ -226,6 +230,7 @@ __all__ = [
     "LogDirNotFoundError",
     "MemberIdRequiredError",
     "MessageTooLargeError",
+    "MirrorError",
     "MismatchedEndpointTypeError",
     "NetworkError",
     "NewLeaderElectedError",
@@ -243,6 +248,7 @@ __all__ = [
     "OffsetOutOfRangeError",
     "OperationNotAttemptedError",
     "OutOfOrderSequenceNumberError",
+    "PipelineError",
     "PolicyViolationError",
     "PositionOutOfRangeError",
     "PreferredLeaderNotAvailableError",

@@ -11,7 +11,10 @@
 
 from __future__ import annotations
 
+import re
+import time
 from contextlib import ExitStack
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
@@ -21,8 +24,10 @@ from strandline._strandline import NativeMirror, connect
 from strandline.errors import MirrorError
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from strandline._strandline import Client, Cluster
-    from strandline.typing import Duration, Moment, Settings, Topics
+    from strandline.typing import Duration, Moment, Topics
 
 __all__ = ["Mirror", "MirrorError", "MirrorStatus"]
 
@@ -50,6 +55,11 @@ class MirrorStatus(PipelineStatus):
         """Show the lag, and the state of each topic."""
         failures = f", failures={self.failures}" if self.failures else ""
         return f"MirrorStatus(lag={self.lag}, written={self.written}, topics={self.topics}{failures})"
+
+
+def _handle(cluster: Any) -> Any:
+    """Return the native handle of a cluster or a client, which the stub leaves out."""
+    return cluster._source()
 
 
 def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> MirrorStatus:
@@ -84,7 +94,7 @@ class _Runner(BaseRunner):
                     return
                 self.pause(_TICK)
                 # This raises once the cluster or the client is closed.
-                self.client._source()
+                _handle(self.client)
         finally:
             native = self._native
             del self._native
@@ -107,7 +117,7 @@ class Mirror(BaseJob):
         Any Kafka cluster from version 2.3 on, or its address. It is only read.
     topics : str, Topic or list of those, optional
         By default all but internal ones, also those that are created later.
-    start : {"earliest", "latest"} or a time, default "earliest"
+    start : {"earliest", "latest"}, a time, or a duration back from now such as "1h", default "earliest"
         Where the topics begin that a run creates at its beginning.
     config : dict, optional
         Topic configs for the copies, which override those that they take from the source.
@@ -126,8 +136,8 @@ class Mirror(BaseJob):
         source: Cluster | Client | str,
         *,
         topics: Topics | None = None,
-        start: Literal["earliest", "latest"] | Moment = "earliest",
-        config: Settings | None = None,
+        start: Literal["earliest", "latest"] | Moment | timedelta = "earliest",
+        config: Mapping[str, Any] | None = None,
         groups: bool = True,
         schemas: bool = True,
     ) -> None:
@@ -155,9 +165,12 @@ class Mirror(BaseJob):
         return _Runner(self, until)
 
     def _native(self) -> NativeMirror:
+        start, *options = self._options
+        if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
+            start = round((time.time() - convert.duration("start", start)) * 1000)
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
-            return NativeMirror((source._source(), self._target._source()), self._topics, *self._options)
+            return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
         """Copy until Ctrl-C, or until all topics are writable. A topic that fails is logged, and the others go on.
@@ -198,7 +211,7 @@ class Mirror(BaseJob):
 
     def failover(self) -> list[str]:
         """Make the topics writable as they are, and return their names. It never contacts the source."""
-        return NativeMirror.failover(self._target._source(), self._topics)
+        return NativeMirror.failover(_handle(self._target), self._topics)
 
     def __repr__(self) -> str:
         """Show the source and the topics."""

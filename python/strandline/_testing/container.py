@@ -100,6 +100,16 @@ class KafkaContainer:
             self._host_port = host or 0
         return self
 
+    def with_name(self, name: str) -> Self:
+        """Return the container.
+
+        Parameters
+        ----------
+        name : str
+            It has no effect.
+        """
+        return self
+
     def with_kraft(self) -> Self:
         """Return the container: its broker never needs ZooKeeper."""
         return self

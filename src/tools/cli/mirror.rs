@@ -175,9 +175,11 @@ fn metrics_of(run: &Run) -> String {
     let status = run.status();
     let mut page =
         format!("# TYPE strandline_mirror_records counter\nstrandline_mirror_records_total {}\n", status.copied);
+    let name = "strandline_mirror_last_round_timestamp_seconds";
+    // Writing to a string cannot fail.
+    let _ = writeln!(page, "# TYPE {name} gauge\n{name} {}", status.last_round / 1000);
     page.push_str("# TYPE strandline_mirror_lag gauge\n");
     for (topic, (state, lag)) in &status.topics {
-        // Writing to a string cannot fail.
         let _ = writeln!(page, "strandline_mirror_lag{{topic={topic:?},state={:?}}} {lag}", state.name());
     }
     page

@@ -119,6 +119,8 @@ pub struct Status {
     pub topics: BTreeMap<String, (State, Offset)>,
     /// The number of records that this run has copied.
     pub copied: u64,
+    /// When this run last completed a round; 0 if it has not. It stays behind while a cluster cannot be reached.
+    pub last_round: Timestamp,
 }
 
 impl Status {

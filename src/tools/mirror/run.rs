@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::mirror::STOPPED;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
@@ -36,6 +36,7 @@ pub(super) struct Progress {
     /// The number of surveys so far.
     surveys: u64,
     pub(super) copied: u64,
+    last_round: Timestamp,
     /// Whether the schemas were copied up to the end that they had at the beginning.
     pub(super) has_schemas: bool,
     /// Whether a request has failed since the copier last refreshed the metadata of that cluster.
@@ -167,7 +168,7 @@ impl Run {
                 }
             }
         }
-        Status { topics, copied: progress.copied }
+        Status { topics, copied: progress.copied, last_round: progress.last_round }
     }
 
     /// Copies until all topics are stopped. With `is_once` it ends after one complete round.
@@ -181,7 +182,10 @@ impl Run {
                 loop {
                     match self.round(&mut groups).await {
                         Ok(()) if is_once => return self.status().check(),
-                        Ok(()) => self.mirror.clock().sleep(ROUND).await,
+                        Ok(()) => {
+                            self.progress.lock().last_round = self.mirror.clock().now();
+                            self.mirror.clock().sleep(ROUND).await;
+                        }
                         Err(error) => self.wait_after(&error).await,
                     }
                 }

@@ -235,6 +235,17 @@ impl Mirror {
             };
             found.insert(name, surveyed);
         }
+        // Once both registries give out ids, an id of the source may mean another schema here.
+        if self.options.has_schemas && stopped.iter().any(|name| *name == SCHEMAS) {
+            for topic in std::mem::take(&mut lacking.topics) {
+                let sentence = format!(
+                    "topic {:?} is not copied, because {SCHEMAS:?} is writable here, so the ids in its records may mean other \
+                     schemas: if it has no schemas, or both registries agree, use --no-schemas",
+                    topic.name
+                );
+                found.insert(topic.name, State::Failed(sentence).into());
+            }
+        }
         if changes < Changes::All {
             lacking.configs.clear();
         }

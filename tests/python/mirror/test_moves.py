@@ -131,6 +131,10 @@ def test_schemas_keep_their_ids_and_are_promoted_with_the_last_topic(old: sl.Clu
         registry(new, "/subjects/new/versions", {"schema": '"int"'})
     assert b"read-only mirror" in refusal.value.read()
     assert new.mirror(old, topics="prices").failover() == ["_schemas", "prices"]
+    send(old, "later", "a")
+    assert "may mean other schemas" in failure(new.mirror(old), "later")
+    assert "later" not in new.topics()
+    assert new.mirror(old, schemas=False, start="1h").run(until="latest").written == 1
     assert registry(new, "/subjects/new/versions", {"schema": '"int"'})["id"] == 3
     with sl.Cluster(schema_registry=True) as taken:
         registry(taken, "/subjects/own/versions", {"schema": '"int"'})

@@ -305,12 +305,12 @@ def test_a_wrong_marker_is_reported(pytester: pytest.Pytester) -> None:
         """
         import pytest
 
-        @pytest.mark.kafka(brokers=3)
+        @pytest.mark.kafka(nodes=3)
         def test_wrong(kafka_topic): pass
         """
     )
     result = pytester.runpytest_subprocess()
-    result.stdout.fnmatch_lines("*pytest.mark.kafka does not take brokers=: it takes fresh=True, config={...}*")
+    result.stdout.fnmatch_lines("*pytest.mark.kafka does not take nodes=: it takes fresh=True, *")
 
 
 def test_the_marker_also_holds_for_a_fixture_that_is_looked_up(pytester: pytest.Pytester) -> None:
@@ -425,7 +425,7 @@ def test_a_run_without_fixtures_loads_nothing(pytester: pytest.Pytester) -> None
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
-    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines("@pytest.mark.kafka(fresh=False, config={}, *")
+    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines("@pytest.mark.kafka(fresh=False, brokers=1, config={}, *")
 
 
 def test_pytest_lists_the_fixtures() -> None:
