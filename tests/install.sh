@@ -91,7 +91,8 @@ system() {
   for package in "${packages[@]}"; do
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
   done
-  [ ${#missing[@]} -gt 0 ] || return 0
+  # `peers` downloads that package, for which apt needs its lists.
+  if [ ${#missing[@]} = 0 ] && apt-cache show prometheus >/dev/null 2>&1; then return; fi
   echo "setup: installing these system packages with apt-get: ${missing[*]}"
   if [ "$(id -u)" != 0 ]; then
     echo "setup: that needs root, so run it with sudo" >&2

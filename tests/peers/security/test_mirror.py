@@ -8,7 +8,6 @@ import strandline as sl
 from strandline.types import Acl
 from support.backups import run
 from support.brokers import properties
-from support.mirror_maker import mirror_maker
 from support.secure import SecureBroker
 from support.tools import Tools
 from support.waiting import until
@@ -56,17 +55,3 @@ def test_a_java_group_moves_without_a_skipped_or_repeated_record(
         new.create_topic("not-for-kafka")
         with pytest.raises(sl.MirrorError, match="the target has no mirror topics"):
             old.mirror(new, topics="not-for-kafka").run(until="latest")
-
-
-@pytest.mark.long
-def test_the_way_back_of_the_guide_copies_a_promoted_topic(secure_kafka: SecureBroker, tmp_path: Path) -> None:
-    topic = "mirrored-back"
-    with sl.Cluster() as first, sl.Cluster() as here, sl.connect(secure_kafka.at("PLAINTEXT")) as kafka:
-        with first.producer(transactional_id=topic) as producer, producer.transaction():
-            producer.send(topic, "before")
-        here.mirror(first).promote()
-        with here.producer() as producer:
-            producer.send(topic, "after")
-        with mirror_maker(tmp_path, here.bootstrap_servers, kafka.bootstrap_servers, topic):
-            until("Kafka has both", lambda: topic in kafka.topics() and kafka.topic(topic).record_count == 2, 300)
-        assert kafka.topic(topic).scan().to_pyarrow()["value"].to_pylist() == [b"before", b"after"]

@@ -425,7 +425,9 @@ def test_a_run_without_fixtures_loads_nothing(pytester: pytest.Pytester) -> None
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
-    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines("@pytest.mark.kafka(fresh=False, brokers=1, config={}, *")
+    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines(
+        "@pytest.mark.kafka(fresh=False, brokers=1, config={}, *"
+    )
 
 
 def test_pytest_lists_the_fixtures() -> None:

@@ -1,12 +1,16 @@
-"""Runs MirrorMaker 2 with the settings that the guide gives for the way back."""
+"""Runs MirrorMaker 2 with the settings that the guide gives for the way back.
 
+`MIRROR_MAKER_LIBS` is the folder `libs` of a download of Apache Kafka.
+"""
+
+import os
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from .brokers import SHORT_JVM, java_command, properties
-from .manual import DOCS, blocks
+from support.brokers import SHORT_JVM, java_command, properties
+from support.manual import DOCS, blocks
 
 # Its own topics would otherwise need three brokers.
 _OWN_TOPICS = "checkpoints.topic", "heartbeats.topic", "offset-syncs.topic", "offset.storage", "status.storage"
@@ -24,7 +28,11 @@ def mirror_maker(
         guide + properties(own | _ONE_REPLICA | {"replication.factor": "1"})
     )
     log = folder / "mirror-maker.log"
-    command = [*java_command("org.apache.kafka.connect.mirror.MirrorMaker", jvm=jvm, log=log), str(file)]
+    jars = Path(os.environ["MIRROR_MAKER_LIBS"]) / "*"
+    command = [
+        *java_command("org.apache.kafka.connect.mirror.MirrorMaker", jvm=jvm, log=log, extra_path=jars),
+        str(file),
+    ]
     with (
         log.with_suffix(".out").open("ab") as output,
         subprocess.Popen(command, stdout=output, stderr=output) as process,
