@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import re
-from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -38,6 +37,10 @@ def _too_old(package: str, version: str) -> str | None:
     return f"needs {package} {oldest} or later, and {version} is installed: pip install --upgrade {package}"
 
 
-@cache
+_logged: set[str] = set()
+
+
 def _log_once(problem: str) -> None:
-    logging.getLogger("strandline").warning("strandline %s", problem)
+    if problem not in _logged:
+        _logged.add(problem)
+        logging.getLogger("strandline").warning("strandline %s", problem)

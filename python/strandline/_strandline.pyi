@@ -19,7 +19,7 @@ from os import PathLike
 from pathlib import Path
 from re import Pattern
 from types import TracebackType
-from typing import Any, Final, Literal, NoReturn, TypeAlias, TypeVar, final
+from typing import Any, Final, Literal, NoReturn, TypeVar, final
 
 import duckdb
 import pandas
@@ -142,6 +142,8 @@ __all__ = [
     "_error_table",
     "_join_types",
     "_json_texts",
+    "_monotonic",
+    "_read_image_variables",
     "connect",
     "main",
     "open_log",
@@ -149,7 +151,6 @@ __all__ = [
 
 __version__: Final[str]
 
-_Decoded: TypeAlias = Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
 _T = TypeVar("_T")
 
 def main(argv: Sequence[str | PathLike[str]]) -> int:
@@ -253,7 +254,9 @@ def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
 def _commit_soon() -> None: ...
-def _monotonic() -> float: ...
+def _monotonic() -> float:
+    """Return the seconds since some moment in this process."""
+
 def _read_image_variables(
     variables: dict[str, str],
 ) -> tuple[list[tuple[str, str]], list[tuple[str, int, dict[str, str]]]]: ...
@@ -372,7 +375,7 @@ class _Connected:
     def find(
         self,
         text: str | int,
-        topics: TopicName | Sequence[TopicName] | None = None,
+        topics: Topics | None = None,
         *,
         start: Position | None = None,
         end: Position | None = None,
@@ -1610,7 +1613,7 @@ class Disk:
     >>> with sl.Cluster(brokers=3) as cluster:
     ...     topic = cluster.create_topic("flights", replication_factor=3, min_insync_replicas=2)
     ...     with cluster.producer(acks="all") as producer:
-    ...         cluster.disk(1).fill()
+    ...         cluster.disk(1).fail()
     ...         offset = producer.send("flights", "without broker 1").result().offset
     ...     cluster.brokers[1].wait_down()
     ...     died = cluster.brokers[1].state
@@ -3305,8 +3308,9 @@ class Topic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | _Decoded = "binary",
-        value_format: Format | _Decoded | Literal["debezium"] = "binary",
+        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
+        value_format: Format
+        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3316,8 +3320,8 @@ class Topic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | _Decoded | None = None,
-        value: Format | _Decoded | Literal["debezium"] | None = None,
+        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
+        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
@@ -3410,8 +3414,9 @@ class Topic:
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
-        key_format: Format | _Decoded = "binary",
-        value_format: Format | _Decoded | Literal["debezium"] = "binary",
+        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
+        value_format: Format
+        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3426,8 +3431,8 @@ class Topic:
         on_assign: RebalanceCallback | None = None,
         on_revoke: RebalanceCallback | None = None,
         on_lost: RebalanceCallback | None = None,
-        key: Format | _Decoded | None = None,
-        value: Format | _Decoded | Literal["debezium"] | None = None,
+        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
+        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Stream:
         """Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
@@ -3558,7 +3563,7 @@ class DataDir:
     def find(
         self,
         text: str | int,
-        topics: TopicName | Sequence[TopicName] | None = None,
+        topics: Topics | None = None,
         *,
         start: Position | None = None,
         end: Position | None = None,
@@ -3757,8 +3762,9 @@ class DataDirTopic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | _Decoded = "binary",
-        value_format: Format | _Decoded | Literal["debezium"] = "binary",
+        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
+        value_format: Format
+        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
         schema: ArrowSchema | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -3768,8 +3774,8 @@ class DataDirTopic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | _Decoded | None = None,
-        value: Format | _Decoded | Literal["debezium"] | None = None,
+        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
+        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
@@ -5303,5 +5309,4 @@ class NativeMirror:
     def promote(self, timeout: float) -> list[str]:
         """Promote the topics, and return their names."""
     @staticmethod
-    def failover(target: object, topics: list[str] | None) -> list[str]:
-        """Make mirror topics writable, and return their names."""
+    def failover(target: object, topics: list[str] | None) -> list[str]: ...

@@ -5,6 +5,7 @@ class PipelineError(StrandlineError, RuntimeError): ...
 
 class MirrorError(StrandlineError, RuntimeError):
     topics: dict[str, str]
+    def __init__(self, message: str, topics: dict[str, str] | None = None) -> None: ...
 
 class KafkaError(StrandlineError):
     code: int

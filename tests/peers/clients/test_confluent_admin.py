@@ -59,7 +59,7 @@ def test_common_mistakes_have_the_words_that_programs_match(bootstrap: str) -> T
         "Topic already has 2 partition": admin.create_partitions([NewPartitions("ca.words", 2)]),
         "would not be an increase": admin.create_partitions([NewPartitions("ca.words", 1)]),
     }
-    errors = {words: str(futures.popitem()[1].exception(60)) for words, futures in mistakes.items()}
+    errors = {words: str(next(iter(futures.values())).exception(60)) for words, futures in mistakes.items()}
     return {words: words in error or error for words, error in errors.items()}
 
 

@@ -140,7 +140,18 @@ def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -
     given = dict(NEEDED.get(parameter.function, {}))
     for it in required:
         if it.annotation is not None:
-            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster}
+            kind, others = (
+                ast.unparse(it.annotation),
+                {
+                    "name": "t",
+                    "database": "dbname=d",
+                    "url": "dbname=d",
+                    "dsn": "dbname=d",
+                    "table": "t",
+                    **REQUIRED,
+                    "other": cluster,
+                },
+            )
             given[it.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[it.arg]
     positional: list[object] = [cluster.bootstrap_servers] * any(it.arg == "bootstrap_servers" for it in signature.args)
     if signature.vararg is not None:

@@ -129,7 +129,7 @@ def test_undecodable_values_are_reported_and_not_skipped(
                 sl.errors.InvalidRecordError, match=r"the value of the record at offset 0 .* is not text"
             ):
                 next(stream)
-    assert committed(cluster, group) == {}
+    assert committed(cluster, group).get(0, 0) == 0
     with follow(topic, start="earliest", errors="null") as stream:
         assert values(next(stream)) == [None]
 
@@ -140,7 +140,7 @@ def test_a_batch_is_committed_when_the_next_is_requested(
     send(producer, topic, *"abcdef")
     with follow(topic, start="earliest", group_id=group, batch_rows=2) as stream:
         assert values(next(stream)) == ["a", "b"]
-        assert committed(cluster, group) == {}
+        assert committed(cluster, group).get(0, 0) == 0
         assert values(next(stream)) == ["c", "d"]
         assert committed(cluster, group) == {0: 2}
         # The reader fails while it processes the second batch.

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient
 from kafka import KafkaProducer
 
 import strandline as sl
@@ -175,10 +174,7 @@ def test_a_container_takes_the_variables_of_the_image() -> None:
             assert (kafka.get_exposed_port(9093), client.topics(), client.topic("a").num_partitions) == (port, ["a"], 2)
             assert len(producer.partitions_for("b")) == 4
             assert kafka.get_schema_registry_address() == f"http://127.0.0.1:{kafka.get_exposed_port(8081)}"
-            admin = AdminClient({"bootstrap.servers": kafka.get_bootstrap_server(), "log_level": 0})
-            assert admin.list_topics("missing", timeout=60).topics["missing"].error
-            # It would ask the next broker on this port for the topic too.
-            del admin
+            assert client.admin().describe_configs(broker=1)["auto.create.topics.wait"].value == "false"
     with pytest.raises(sl.errors.ClosedError, match="call start"):
         container.get_bootstrap_server()
 

@@ -27,7 +27,7 @@ use strandline_python_source::brokers::Brokers;
 /// >>> with sl.Cluster(brokers=3) as cluster:
 /// ...     topic = cluster.create_topic("flights", replication_factor=3, min_insync_replicas=2)
 /// ...     with cluster.producer(acks="all") as producer:
-/// ...         cluster.disk(1).fill()
+/// ...         cluster.disk(1).fail()
 /// ...         offset = producer.send("flights", "without broker 1").result().offset
 /// ...     cluster.brokers[1].wait_down()
 /// ...     died = cluster.brokers[1].state
