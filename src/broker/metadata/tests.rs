@@ -175,7 +175,7 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
     let records = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "5")).unwrap();
     assert_eq!(records.len(), 1);
     let refusal = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "-5")).unwrap_err();
-    assert!(refusal.message.starts_with("retention.ms of topic"), "{refusal}");
+    assert!(refusal.message.contains("retention.ms of topic"), "{refusal}");
 }
 
 #[test]

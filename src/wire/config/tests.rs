@@ -60,11 +60,12 @@ fn every_name_comes_once_in_its_scope() {
 
 #[test]
 fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
-    // DescribeConfigs leaves out the key of restored topics, unless it is set.
+    // DescribeConfigs leaves out the keys of restored topics and of mirror topics, unless they are set.
     let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
-    let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || def.name == restored;
+    let is_hidden = |def: &&KeyDef| def.name == restored || crate::mirror::is_own_key(def.name);
+    let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || is_hidden(def);
     assert_eq!(all(Scope::Topic).filter(|def| !own(def)).count(), 36);
-    for def in all(Scope::Topic).filter(|def| def.name != restored) {
+    for def in all(Scope::Topic).filter(|def| !is_hidden(def)) {
         for synonym in def.synonyms {
             let known = find(Scope::Broker, synonym.name).unwrap();
             assert_eq!(known.support == Support::NotYet, def.support == Support::NotYet, "{}", def.name);

@@ -292,6 +292,6 @@ mod tests {
         let shown =
             |message: &str| ClientError::Kafka { code, context: "t".into(), message: Some(message.into()) }.to_string();
         assert_eq!(shown(code.message()), format!("t: {code}"));
-        assert_eq!(shown("it is gone"), format!("t: it is gone ({code})"));
+        assert_eq!(shown("it is gone"), "t: it is gone (UNKNOWN_TOPIC_OR_PARTITION)");
     }
 }
