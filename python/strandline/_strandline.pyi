@@ -5309,4 +5309,5 @@ class NativeMirror:
     def promote(self, timeout: float) -> list[str]:
         """Promote the topics, and return their names."""
     @staticmethod
-    def failover(target: object, topics: list[str] | None) -> list[str]: ...
+    def failover(target: object, topics: list[str] | None) -> list[str]:
+        """Make mirror topics writable, and return their names."""

@@ -35,7 +35,8 @@ def documented(tree: ast.Module) -> Iterator[tuple[Documented, str | None]]:
                     # Only the first of several overloads has a docstring.
                     members.setdefault(member.name, member)
         for name, member in members.items():
-            yield member, inspect.getdoc(inspect.getattr_static(owner, name))
+            found = inspect.getattr_static(owner, name)
+            yield member, inspect.getdoc(found.__func__ if isinstance(found, staticmethod) else found)
 
 
 def shared(node: ast.ClassDef, classes: dict[str, ast.ClassDef]) -> list[ast.ClassDef]:

@@ -104,6 +104,7 @@ impl NativeMirror {
         runtime::wait(py, self.mirror.promote(timeout))?.map_err(|error| exception(py, error))
     }
 
+    /// Make mirror topics writable, and return their names.
     #[staticmethod]
     fn failover(py: Python<'_>, target: PyRef<'_, SourceHandle>, topics: Option<Vec<String>>) -> PyResult<Vec<String>> {
         let target = network(py, &target)?;
