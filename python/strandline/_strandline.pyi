@@ -5113,25 +5113,7 @@ class NativeScan:
         """Return everything that another process needs for the same scan, as plain values."""
     @staticmethod
     def restore(state: dict[str, Any]) -> NativeScan:
-        """staticmethod(function) -> method
-
-        Convert a function to be a static method.
-
-        A static method does not receive an implicit first argument.
-        To declare a static method, use this idiom:
-
-             class C:
-                 @staticmethod
-                 def f(arg1, arg2, argN):
-                     ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()). Both the class and the instance are ignored, and
-        neither is passed implicitly as the first argument to the method.
-
-        Static methods in Python are similar to those found in Java or C++.
-        For a more advanced concept, see the classmethod builtin.
-        """
+        """Restore a scan from the result of `state`."""
 
 @final
 class NativeSearch:
@@ -5166,24 +5148,8 @@ class NativeStream:
         """Return the assigned partitions; `None` while another thread reads the stream."""
     @staticmethod
     def next(streams: Sequence[NativeStream], timeout: float | None) -> tuple[int, NativeBatch | None]:
-        """staticmethod(function) -> method
-
-        Convert a function to be a static method.
-
-        A static method does not receive an implicit first argument.
-        To declare a static method, use this idiom:
-
-             class C:
-                 @staticmethod
-                 def f(arg1, arg2, argN):
-                     ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()). Both the class and the instance are ignored, and
-        neither is passed implicitly as the first argument to the method.
-
-        Static methods in Python are similar to those found in Java or C++.
-        For a more advanced concept, see the classmethod builtin.
+        """Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
+        `timeout` seconds; then there are no rows.
         """
     def next_rebalance(self) -> tuple[int, list[TopicPartition]] | None:
         """Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions."""

@@ -105,6 +105,9 @@ OWNERS: dict[str, Callable[[sl.Cluster], Any]] = {
 }
 # The values of the other required parameters that have none of the kinds.
 REQUIRED: dict[str, Any] = {
+    "name": "t",
+    "url": "dbname=d",
+    "text": "a",
     "api": "DescribeAcls",
     "broker": 1,
     "data": [{"a": 1}],
@@ -121,6 +124,7 @@ REQUIRED: dict[str, Any] = {
 }
 # The optional arguments without which a function refuses a call.
 NEEDED: dict[str, dict[str, Any]] = {
+    "sink": {"table": "t"},
     "alter_configs": {"topic": "t"},
     "alter_quotas": {"user": "x"},
     "balance": {"dry_run": True},
@@ -140,18 +144,7 @@ def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -
     given = dict(NEEDED.get(parameter.function, {}))
     for it in required:
         if it.annotation is not None:
-            kind, others = (
-                ast.unparse(it.annotation),
-                {
-                    "name": "t",
-                    "database": "dbname=d",
-                    "url": "dbname=d",
-                    "dsn": "dbname=d",
-                    "table": "t",
-                    **REQUIRED,
-                    "other": cluster,
-                },
-            )
+            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster}
             given[it.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[it.arg]
     positional: list[object] = [cluster.bootstrap_servers] * any(it.arg == "bootstrap_servers" for it in signature.args)
     if signature.vararg is not None:
