@@ -205,7 +205,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
     }
     let controller = open(&fs, &clock, NEVER).await;
     assert!(has(&controller, "old") && has(&controller, "older"));
-    assert_eq!(files(&fs, ".checkpoint"), ["00000000000000000003-0000000005.checkpoint"]);
+    assert!(files(&fs, ".checkpoint").is_empty(), "the snapshot is not among the files of Kafka");
     assert_eq!(controller.leader().borrow().epoch, 6, "its terms go on");
     make(&controller, "new").await.unwrap();
     let before = image(&controller);
