@@ -546,7 +546,9 @@ mod tests {
         let mut other = dir.create_log(TopicPartition::new("other", 0), id, LogConfig::default(), 0).unwrap();
         std::fs::create_dir(root.path().join("flights-3-stray")).unwrap();
         std::fs::create_dir(root.path().join("lost+found")).unwrap();
-        let _deleted = dir.delete_log(&mut other).unwrap();
+        let deleted = dir.delete_log(&mut other).unwrap();
+        drop((deleted, other, dir));
+        let mut dir = open(root.path()).unwrap();
         assert_eq!(dir.partitions().unwrap(), std::slice::from_ref(&flights));
         assert_eq!(dir.take_notes().len(), 2);
         assert_eq!(dir.topic_id(&flights).unwrap(), Some(id));
