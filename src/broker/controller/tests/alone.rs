@@ -206,6 +206,8 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
     let controller = open(&fs, &clock, NEVER).await;
     assert!(has(&controller, "old") && has(&controller, "older"));
     assert!(files(&fs, ".checkpoint").is_empty(), "the snapshot is not among the files of Kafka");
+    let own_files = fs.list(&Path::new(FOLDER).join("strandline")).unwrap();
+    assert_eq!(own_files.iter().filter(|entry| entry.name.ends_with(".checkpoint")).count(), 1);
     assert_eq!(controller.leader().borrow().epoch, 6, "its terms go on");
     make(&controller, "new").await.unwrap();
     let before = image(&controller);
