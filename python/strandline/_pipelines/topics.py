@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
 _WATERMARK_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
+# A crash may leave these configs in place, so they must not let retention delete the last value of a key.
+_WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _POLICY_ATTEMPTS = 100
 
 
@@ -85,7 +87,9 @@ def clear(store: Store, topic: str) -> None:
     if not is_compacted:
         admin.delete_records(ends)
         return
-    admin.alter_configs(topic=topic, set={"cleanup.policy": "compact,delete"})
+    entries = [it for it in store.client.topic(topic).configs().values() if it.name in _WHILE_CLEARING]
+    earlier = {it.name: it.value for it in entries if it.source == "DYNAMIC_TOPIC_CONFIG"}
+    admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
     try:
         # The leaders learn of the new policy a moment later.
         for _ in range(_POLICY_ATTEMPTS):
@@ -95,7 +99,7 @@ def clear(store: Store, topic: str) -> None:
             store.pause(0.1)
         admin.delete_records(ends)
     finally:
-        admin.alter_configs(topic=topic, set={"cleanup.policy": "compact"})
+        admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
 
 
 def _problem_of_writing(store: Store, topic: str, **options: Any) -> str | None:

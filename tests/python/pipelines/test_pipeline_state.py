@@ -190,6 +190,22 @@ def test_a_reset_warns_of_an_output_that_is_an_input_unless_it_clears_it(own: sl
     assert own.topic("out").configs()["cleanup.policy"].value == "compact"
 
 
+def test_a_crash_while_an_output_is_cleared_leaves_no_retention(
+    own: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def configs() -> list[tuple[str | None, str]]:
+        entries = own.topic("out").configs()
+        return [(entries[it].value, entries[it].source) for it in ("cleanup.policy", "retention.ms", "retention.bytes")]
+
+    feed(own, {"user": "x", "n": 5})
+    own.create_topic("out", config={"cleanup.policy": "compact", "retention.bytes": 1000})
+    before, at_a_crash = configs(), []
+    monkeypatch.setattr(sl.Admin, "delete_records", lambda *_: at_a_crash.append([value for value, _ in configs()]))
+    own.pipeline("p", "FROM a", inputs={"a": "a"}, output="out", key="user").reset(clear=True)
+    assert at_a_crash[0] == ["compact,delete", "-1", "-1"]
+    assert configs() == before
+
+
 def test_a_row_at_the_end_of_a_session_begins_the_next() -> None:
     frame = {"ts": [0, 999, 1999, 2500, 3000, 3499], "user": ["x"] * 6}
     found = applied(BOUNDS, frame, window=sl.sessions("1s", by="user", longest="1500ms"))
