@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from strandline import errors
+from strandline._clock import monotonic
 from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.job import OF_PRODUCER
@@ -97,7 +98,7 @@ class Journal:
         self._open: dict[str, dict[int, tuple[int, int]]] = {}
         self._state_id = self.create(self.state_topic, states.STATE_CONFIGS)
         states.check_compacted(self.client.topic(self.state_topic), runner.title, runner.pause)
-        timeout = _longest_transaction(self.client)
+        timeout = self._timeout_ms = _longest_transaction(self.client)
         self._producer = self.client.producer(transactional_id=runner.name, linger_ms=0, transaction_timeout_ms=timeout)
         stack.callback(self._producer.close)
         with self._producer.transaction():
@@ -105,6 +106,15 @@ class Journal:
         self._transaction = stack.enter_context(ExitStack())
         self.is_open = False
         self._count = 0
+        # When the step began that is not committed yet.
+        self._began: float | None = None
+        stack.callback(self._warn_if_overdue)
+
+    def _warn_if_overdue(self) -> None:
+        """Name the cause if a step fails after the brokers' limit, because each further attempt may fail alike."""
+        if self._began is not None and (monotonic() - self._began) * 1000 >= self._timeout_ms:
+            problem = f"took longer for one snapshot or transaction than the brokers allow ({self._timeout_ms} ms)"
+            self.runner.log_once("overdue", f"{problem}: raise their transaction.max.timeout.ms")
 
     def create(self, topic: str, configs: dict[str, Any] = _TOPIC_CONFIGS) -> str | None:
         """Create a topic unless it exists, and return its id."""
@@ -142,7 +152,7 @@ class Journal:
     def _begin(self) -> None:
         if not self.is_open:
             self._transaction.enter_context(self._producer.transaction())
-            self.is_open = True
+            self.is_open, self._began = True, monotonic()
 
     def send(self, table: Table, records: pa.Table) -> None:
         """Write keys and values within the open transaction."""
@@ -181,7 +191,7 @@ class Journal:
         for topic, ranges in self._open.items():
             self._committed[topic] |= {partition: end for partition, (_, end) in ranges.items()}
         self.runner.report(written=self.runner.status.written + self._count)
-        self._open, self._count = {}, 0
+        self._open, self._count, self._began = {}, 0, None
 
     @contextmanager
     def keys(self, topic: str, progress: Callable[[], object] = bool) -> Iterator[Keys]:

@@ -1,6 +1,7 @@
 """A capture writes each change once, never harms the application, and stops before a gap."""
 
 import json
+import math
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -233,6 +234,23 @@ def test_a_transaction_may_take_longer_than_the_senders_timeout(
     monkeypatch.setattr(journal.Journal, "send", slowly)
     assert small.after("INSERT INTO t SELECT generate_series(3, 20002)") == "c" * 20_000
     assert (len(sizes) > 25, max(sizes) < 1000, caplog.messages) == (True, True, [])
+
+
+def test_a_snapshot_that_outlasts_the_brokers_limit_names_it(
+    case: Case, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    send = journal.Journal.send
+
+    def expiring(self: journal.Journal, *arguments: Any) -> None:
+        send(self, *arguments)
+        monkeypatch.undo()
+        monkeypatch.setattr(journal, "monotonic", lambda: math.inf)
+        raise sl.errors.InvalidProducerEpochError("the coordinator has aborted the transaction")
+
+    case.db.table("t", "id int PRIMARY KEY, v int")
+    monkeypatch.setattr(journal.Journal, "send", expiring)
+    assert case.after("INSERT INTO t VALUES (1, 1)") == "r"
+    assert "raise their transaction.max.timeout.ms" in caplog.text
 
 
 def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
