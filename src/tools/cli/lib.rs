@@ -75,7 +75,7 @@ enum Command {
     Format(format::Format),
     /// Send a year of real flights through a broker (comes with the Python package)
     Demo(InPython),
-    /// Run the pipelines of a Python file as a service (comes with the Python package)
+    /// Run the pipelines, sinks and captures of a Python file as a service (comes with the Python package)
     Run(InPython),
     /// Serve a web page that shows any Kafka cluster
     Console(console::Console),
