@@ -18,7 +18,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from importlib.util import find_spec
@@ -428,7 +427,7 @@ class Pipeline(BaseJob):
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop it wherever it runs, forget its position, and empty its `state` inputs.
 
-        What it has written stays, and may be written again. It warns if that includes a table that it reads.
+        What it has written stays, and may be written again. It warns if a pipeline may then read it twice.
 
         Parameters
         ----------
@@ -458,11 +457,7 @@ class Pipeline(BaseJob):
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):
                     topics.clear(store, topic)
-        for name, it in self._spec.tables.items():
-            if it.topic in outputs and not clear and topics.has_records(self._client, it.topic):
-                sentence = f"input {name!r} of pipeline {self.name!r} is its output {it.topic}, which keeps its rows"
-                advice = "reset(clear=True) deletes them, and a strandline.state is emptied by each reset"
-                warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=2)
+        topics.warn_of_rows_counted_twice(self._spec, self._client, outputs, is_cleared=clear)
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""

@@ -102,6 +102,25 @@ def clear(store: Store, topic: str) -> None:
         admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
 
 
+def warn_of_rows_counted_twice(spec: Spec, client: Any, outputs: set[str], *, is_cleared: bool) -> None:
+    """Warn after a reset of each pipeline that may get the rows of an output from both runs."""
+    for name, table in spec.tables.items():
+        if table.topic in outputs and not is_cleared and has_records(client, table.topic):
+            sentence = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
+            advice = "reset(clear=True) deletes them, and a strandline.state is emptied by each reset"
+            warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=3)
+    for state_topic in (it for it in client.topics() if it.endswith("-state") and it != spec.state_topic):
+        # The topic may not be a pipeline's, or this client may not read it.
+        with suppress(errors.KafkaError, TypeError, ValueError):
+            reader = state_topic.removesuffix("-state")
+            read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
+            state = (states.last(client.topic(state_topic)) if read else None) or {}
+            if "inputs" in state or ("outputs" in state and not is_cleared):
+                sentence = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
+                advice = "call reset(clear=True) on both, the reader first"
+                warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
+
+
 def _problem_of_writing(store: Store, topic: str, **options: Any) -> str | None:
     """Create a topic unless it exists. Return why the pipeline could not write to it."""
     try:

@@ -4,6 +4,7 @@ import datetime as dt
 import math
 import pickle
 import random
+import warnings
 from collections.abc import Iterator
 from contextlib import closing
 from decimal import Decimal
@@ -188,6 +189,28 @@ def test_a_reset_warns_of_an_output_that_is_an_input_unless_it_clears_it(own: sl
     adding.run(until="latest")
     assert written(own, column="n") == [5]
     assert own.topic("out").configs()["cleanup.policy"].value == "compact"
+
+
+def test_a_reset_warns_of_the_next_pipeline_unless_both_begin_again(own: sl.Cluster) -> None:
+    feed(own, {"user": "x", "n": 5})
+    first = own.pipeline("first", "SELECT user, n FROM a", inputs={"a": "a"}, output="between")
+    inputs = {"a": "between", "totals": sl.state(key="user", schema=TOTAL)}
+    second = own.pipeline("second", {"totals": ADD, "out": ADD}, inputs=inputs)
+    first.run(until="latest")
+    second.run(until="latest")
+    for clear in (False, True):
+        with pytest.warns(UserWarning, match="pipeline 'second' reads between, which pipeline 'first' will write"):
+            first.reset(clear=clear)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        second.reset(clear=True)
+        first.reset(clear=True)
+    first.run(until="latest")
+    second.run(until="latest")
+    assert written(own, column="n") == [5]
+    second.reset()
+    with pytest.warns(UserWarning, match="pipeline 'second' reads between"):
+        first.reset()
 
 
 def test_a_crash_while_an_output_is_cleared_leaves_no_retention(
