@@ -434,7 +434,7 @@ class Pipeline(BaseJob):
         start : position, optional
             Where the next run begins, as in `Topic.scan`; by default at the pipeline's `start`.
         clear : bool, default False
-            Also deletes all records of its outputs, whoever has written them.
+            Also deletes all records of its outputs, also those of other producers.
         """
         from strandline._pipelines import topics
         from strandline._pipelines.starts import fixed

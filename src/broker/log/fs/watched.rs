@@ -4,7 +4,7 @@
 //! error occurs: in a partition's log, the metadata log or a checkpoint. So this module detects it in one place. Errors
 //! that do not point to a broken disk are not reported, such as a missing file or too many open files.
 //!
-//! With a [`Room`], a lack of space is no failure, except in a sync: the room is told, and decides who may use its reserve.
+//! With a [`Room`], a lack of space is no failure, except in a sync: the room is notified, and decides who may use its reserve.
 
 use std::fmt;
 use std::io::{self, IoSlice};

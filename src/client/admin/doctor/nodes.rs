@@ -4,7 +4,7 @@ use super::facts::Facts;
 use super::report::{Code, Report, span};
 use crate::health::{NO_ANSWER, Problem};
 
-/// Adds the findings about the nodes. Returns whether some broker has current metadata, from which the rest is judged.
+/// Adds the findings about the nodes. Returns whether some broker has current metadata, which the other checks need.
 pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
     let outdated_for = facts.health.outdated_for();
     for Problem { node, cause, is_severe, text } in facts.health.problems() {
