@@ -35,6 +35,7 @@ API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
 RELEASE := bd58c52
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
+MIRROR_MAKER := .peers/mirror-maker/.complete
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 
@@ -87,7 +88,7 @@ test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the t
 TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
-soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) peers ## run what is too long for CI: many seeds, long faults, other systems
+soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers ## run what is too long for CI: many seeds, long faults, other systems
 	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable licenses workflows || status=1; exit $$status
@@ -125,10 +126,10 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
 
 # The wheel that users get replaces the one of the tests, until they run again.
-bench: peers ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
+bench: peers $(MIRROR_MAKER) ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q .
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,for name in costs frames forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
+	$(if $(BENCH),,for name in costs frames questions forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)
@@ -171,6 +172,9 @@ $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
 $(INSTALLED): $(BUILDER) $(SOURCES)
 	$(BIN)/python -m pip install -q --no-compile '.[frames,demo]' duckdb -C build-args='$(BUILD_ARGS)' && touch $@
+
+$(MIRROR_MAKER): tests/peers/mirror-maker.xml
+	mvn -q -B -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(@D) && touch $@
 
 $(RELEASED):
 	tests/install.sh released $(RELEASE) $@

@@ -1,12 +1,9 @@
 """A mirror beside MirrorMaker 2, from one Apache Kafka to a Strandline broker.
 
 mirror.py [--write] [--runs N] [--megabytes N]
-
-MirrorMaker 2 is measured only if `MIRROR_MAKER_LIBS` is set: see `mirror_maker.py`.
 """
 
 import argparse
-import os
 import statistics
 import subprocess
 import sys
@@ -20,12 +17,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from measures import LOAD, RECORD, load
-from mirror_maker import mirror_maker
 from process import cpu_seconds, resident_mib
 from report import RUNS, Figures, cell, collected, publish, table
 
 import strandline as sl
 from support.brokers import SERVER_JVM, Broker, start_kafka, start_strandline, strandline_binary
+from support.mirror_maker import mirror_maker
 from support.waiting import until
 
 ROWS = {
@@ -120,8 +117,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--megabytes", type=int, default=1_000)
     options = parser.parse_args()
-    counts = {theirs: options.runs if "MIRROR_MAKER_LIBS" in os.environ else 0, ours: options.runs}
-    found = [collected(once(copier, options.megabytes) for _ in range(count)) for copier, count in counts.items()]
+    found = [collected(once(copier, options.megabytes) for _ in range(options.runs)) for copier in (theirs, ours)]
     rows = ([label, *(cell(runs[name]) for runs in found)] for name, label in ROWS.items())
     publish("mirror", table(["median (range)", "MirrorMaker 2", "strandline mirror"], rows), write=options.write)
 

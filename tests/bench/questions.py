@@ -1,14 +1,14 @@
 """`sql`, `latest` and `find` on a million JSON records, each beside what a user would write without it. Prints a table.
 
-    questions.py [RECORDS]
+    questions.py [--records COUNT] [--write]
 
 CPU times are those of the whole process with the broker, and of its child processes.
 """
 
+import argparse
 import resource
 import statistics
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 
@@ -45,7 +45,7 @@ def row(label: str, ours: Work, **peers: Work) -> list[str]:
     return [label, *own, peer, *other, times(cpus["ours"], cpus[peer])]
 
 
-def main(count: int) -> None:
+def main(count: int, write: bool) -> None:
     """Fill a topic, and ask it."""
     number = pl.int_range(count)
     orders = pl.select(
@@ -91,8 +91,12 @@ def main(count: int) -> None:
             ),
         ]
     heads = ["work", "wall, s", "CPU, s", "best peer", "its wall, s", "its CPU, s", "share of its CPU"]
-    publish("questions", table(heads, rows), write=False)
+    publish("questions", table(heads, rows), write=write)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--records", type=int, default=1_000_000)
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    given = parser.parse_args()
+    main(given.records, given.write)

@@ -1,17 +1,14 @@
-"""Runs MirrorMaker 2 with the settings that the guide gives for the way back.
+"""Runs MirrorMaker 2 with the settings that the guide gives for the way back."""
 
-`MIRROR_MAKER_LIBS` is the folder `libs` of a download of Apache Kafka.
-"""
-
-import os
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.brokers import SHORT_JVM, java_command, properties
+from support.brokers import JARS, JAVA, SHORT_JVM, Missing, properties
 from support.manual import DOCS, blocks
 
+_JARS = JARS.with_name("mirror-maker")
 # Its own topics would otherwise need three brokers.
 _OWN_TOPICS = "checkpoints.topic", "heartbeats.topic", "offset-syncs.topic", "offset.storage", "status.storage"
 _ONE_REPLICA = {f"{topic}.replication.factor": "1" for topic in (*_OWN_TOPICS, "config.storage")}
@@ -28,11 +25,10 @@ def mirror_maker(
         guide + properties(own | _ONE_REPLICA | {"replication.factor": "1"})
     )
     log = folder / "mirror-maker.log"
-    jars = Path(os.environ["MIRROR_MAKER_LIBS"]) / "*"
-    command = [
-        *java_command("org.apache.kafka.connect.mirror.MirrorMaker", jvm=jvm, log=log, extra_path=jars),
-        str(file),
-    ]
+    if not (_JARS / ".complete").exists():
+        raise Missing("no jars of MirrorMaker 2 here: `make soak` and `make bench` fetch them with Maven")
+    logging = f"-Dlog4j2.configurationFile={JAVA / 'log4j2.properties'}", f"-Dpeers.log={log}"
+    command = ["java", *jvm, *logging, "-cp", f"{_JARS}/*", "org.apache.kafka.connect.mirror.MirrorMaker", str(file)]
     with (
         log.with_suffix(".out").open("ab") as output,
         subprocess.Popen(command, stdout=output, stderr=output) as process,

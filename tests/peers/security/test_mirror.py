@@ -7,7 +7,8 @@ import pytest
 import strandline as sl
 from strandline.types import Acl
 from support.backups import run
-from support.brokers import properties
+from support.brokers import Broker, properties
+from support.mirror_maker import mirror_maker
 from support.secure import SecureBroker
 from support.tools import Tools
 from support.waiting import until
@@ -55,3 +56,27 @@ def test_a_java_group_moves_without_a_skipped_or_repeated_record(
         new.create_topic("not-for-kafka")
         with pytest.raises(sl.MirrorError, match="the target has no mirror topics"):
             old.mirror(new, topics="not-for-kafka").run(until="latest")
+
+
+@pytest.mark.long
+def test_the_way_back_of_the_guide_returns_a_promoted_topic(kafka: Broker, tmp_path: Path) -> None:
+    topic = "returning-orders"
+    with sl.connect(kafka.bootstrap) as old, sl.Cluster() as new:
+        old.create_topic(topic, 1)
+        with old.producer() as producer:
+            producer.send(topic, "before")
+        mirror = new.mirror(old, topics=topic)
+        mirror.run(until="latest")
+        mirror.promote()
+        with new.producer(transactional_id=topic) as producer:
+            with producer.transaction() as transaction:
+                producer.send(topic, "aborted").result()
+                transaction.abort()
+            with producer.transaction():
+                producer.send(topic, "after")
+        old.admin().delete_topics([topic])
+        with mirror_maker(tmp_path, new.bootstrap_servers, kafka.bootstrap, topic) as process:
+            until("Kafka has the topic", lambda: process.poll() is not None or topic in old.topics(), 600)
+            assert process.poll() is None, (tmp_path / "mirror-maker.log").read_text()
+            until("Kafka has both records", lambda: old.topic(topic).latest_offsets()[0] >= 2, 600)
+        assert old.topic(topic).scan().to_pyarrow()["value"].to_pylist() == [b"before", b"after"]
