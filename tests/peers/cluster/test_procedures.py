@@ -61,7 +61,7 @@ def on_this_machine(line: str) -> list[str]:
     stop, start = f"kill $(cat {home}/data/.lock)", f"strandline serve {home}/server.properties"
     service = {"stop": [stop], "start": [start], "restart": [stop, start]}
     verb = re.match(r"systemctl (\w+) strandline", remote[2])
-    return service[verb[1]] if verb else [remote[2].replace("/srv/kafka", home)]
+    return service[verb[1]] if verb else [remote[2].replace("/srv/kafka", "secure")]
 
 
 class Operator:
@@ -74,8 +74,8 @@ class Operator:
         self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
-        # The nodes read their files where `init` writes them, so a copy only needs its source.
-        self.functions = 'scp() { [ -e "$1" ] || [ -e "$2" ]; }\n'
+        # The folder `secure` stands for /srv/kafka, so the place to which a command copies must have the same files.
+        self.functions = 'scp() { shift $(($# - 2)); diff -r "$1" "secure${2#*:/srv/kafka}/${1##*/}" || exit; }\n'
 
     @staticmethod
     def ports_in_a_row(count: int) -> list[int]:
