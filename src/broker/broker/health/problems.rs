@@ -114,7 +114,7 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
             format!(
                 "the disk of node {id} is full, so it takes no records ({dir} has {free} bytes free, with a reserve of \
-                 {reserve}): delete topics or records, shorten their retention, or enlarge the disk"
+                 {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
             )
         }),
         Cause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write of node {id} to {dir} hangs: check the disk")),
