@@ -39,7 +39,7 @@ pub enum WriteError {
         source_epoch: LeaderEpoch,
     },
     /// The disk of this broker, or of a replica that acks=all needs, has no room.
-    #[error("the disk of {0} is full: delete topics or records, or enlarge it")]
+    #[error("the disk of {0} is full: delete topics, or enlarge it")]
     DiskFull(String),
     /// The log rejected the batch.
     #[error(transparent)]

@@ -117,7 +117,7 @@ impl Stage {
         match self {
             Stage::Connecting => "it has not answered yet",
             Stage::Handshaking => {
-                "it accepts the connection and does not answer the TLS handshake: does its port expect TLS?"
+                "it accepts the connection and does not answer the TLS handshake: does it hang, and does its port expect TLS?"
             }
             Stage::LoggingIn => "it does not answer the login",
             Stage::Asking => {

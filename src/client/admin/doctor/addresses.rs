@@ -77,6 +77,11 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
     }
     // A client that has reached the bootstrap server continues at the advertised addresses, so these must be reachable
     // from its host.
+    // If the address of another broker works, the configuration is the less likely cause.
+    let first = match failed.len() < facts.brokers.len() {
+        true => "check for a broker that is down or hangs, and for a cut link; otherwise ",
+        false => "",
+    };
     match unreachable[..] {
         [] => {}
         [(id, tried, failure)] => {
@@ -88,8 +93,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
             report.problem(
                 Code::AdvertisedUnreachable,
                 format!(
-                    "Broker {id} advertises {}, which this host cannot reach ({cause}): set advertised.listeners of the \
-                     broker to an address that its clients can reach{example}.",
+                    "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set advertised.listeners \
+                     of the broker to an address that its clients can reach{example}.",
                     tried.address()
                 ),
             );
@@ -101,8 +106,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
             report.problem(
                 Code::AdvertisedUnreachable,
                 format!(
-                    "{} of {} advertise addresses that this host cannot reach ({}): set advertised.listeners of each \
-                     broker to an address that its clients can reach.",
+                    "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners of \
+                     each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(facts.brokers.len(), "broker"),
                     some(each),
@@ -158,6 +163,13 @@ mod tests {
     fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
         let text = found(&facts(&[(1, "localhost", Some(Failure::Refused))]), Code::AdvertisedUnreachable);
         assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
+    }
+
+    #[test]
+    fn a_silent_broker_among_reachable_ones_may_hang() {
+        let facts = facts(&[(1, "a", None), (2, "b", Some(Failure::Silent(Stage::Handshaking)))]);
+        let text = found(&facts, Code::AdvertisedUnreachable);
+        assert!(text.contains("): check for a broker that is down or hangs"), "{text}");
     }
 
     #[test]
