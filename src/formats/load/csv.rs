@@ -3,10 +3,10 @@
 //! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column has numbers only if all its cells are numbers,
 //! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. Rows
 //! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, and totals
-//! and remarks at the end.
+//! at the end.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{Chain, Cursor, Read};
 
 use arrow_array::RecordBatch;
@@ -39,6 +39,10 @@ pub struct CsvOptions {
     pub drops_key: bool,
     /// Columns that are text, whatever their cells.
     pub text: Vec<String>,
+    /// The number of rows at the end that are no records. By default these are the rows of totals.
+    pub skip_footer: Option<u64>,
+    /// The fields of a declared schema that have text, and those that have numbers or booleans.
+    pub declared: [Vec<String>; 2],
 }
 
 /// A table whose cells have all been checked.
@@ -52,6 +56,8 @@ pub struct Csv {
     key: Option<usize>,
     /// The rows after the names that are no records.
     skipped: BTreeSet<u64>,
+    /// The number of rows between the names and the footer.
+    count: u64,
     /// Messages for the user: lines that were skipped, and columns that stay text.
     pub notices: Vec<String>,
 }
@@ -247,7 +253,14 @@ impl Csv {
         let mut odd = OddRows::default();
         let mut count = 0;
         rows.columns = names.len();
+        // A row is looked at only when it is known to be above the footer, which may have any cells.
+        let (footer, mut held) = (options.skip_footer.unwrap_or(0), VecDeque::new());
         while rows.next()? {
+            if footer > 0 {
+                held.push_back((rows.record.clone(), rows.line));
+                let Some(row) = (held.len() as u64 > footer).then(|| held.pop_front()).flatten() else { continue };
+                (rows.record, rows.line) = row;
+            }
             rows.check(names.len())?;
             let mut is_odd = false;
             for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
@@ -259,6 +272,7 @@ impl Csv {
                     ));
                 }
                 is_odd |= seen[index].see(cell, count, rows.line);
+                odd.sums.add(index, cell, 1.0);
             }
             if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
                 odd.add(count, rows.line, rows.cells().take(names.len()));
@@ -277,13 +291,29 @@ impl Csv {
         }
         let is_text = |index: usize| options.text.contains(&names[index]);
         let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
-        let mut skipped = odd.skipped(count, is_odd);
+        // No row is at the end of a table that is longer.
+        let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
         // Another word in the column shows that words belong there.
         let words = |rows: &[(OddRow, usize)], column: usize| {
             rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
         };
-        while let Some(at) = skipped.iter().position(|(_, column)| words(&skipped, *column) < seen[*column].words()) {
+        while let Some(at) = skipped
+            .iter()
+            .position(|(_, column)| words(&skipped, *column) + words(&sent, *column) < seen[*column].words())
+        {
             skipped.remove(at);
+        }
+        if let Some((row, column)) =
+            sent.first().filter(|(_, it)| words(&skipped, *it) + words(&sent, *it) == seen[*it].words())
+        {
+            let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
+            let first =
+                skipped.iter().map(|(it, _)| it.row).filter(|it| *it >= 2).chain([row.row]).min().unwrap_or_default();
+            notices.push(format!(
+                "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with digits; \
+                 --skip-footer {} leaves out the rows at the end",
+                count - first
+            ));
         }
         for (row, column) in &skipped {
             let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
@@ -300,7 +330,7 @@ impl Csv {
             _ => None,
         };
         let columns = names.into_iter().zip(&seen).map(|(name, seen)| {
-            if options.text.contains(&name) {
+            if options.text.contains(&name) || options.declared[0].contains(&name) {
                 return Some((name, Type::Text));
             }
             let unclear = || {
@@ -312,7 +342,13 @@ impl Csv {
                 ));
                 Type::Text
             };
-            let kind = seen.kind(options.decimal, file).unwrap_or_else(unclear);
+            let kind = match seen.kind(options.decimal, file) {
+                // The schema then refuses only the cells that are no numbers.
+                Some(Type::Text) if options.declared[1].contains(&name) => {
+                    Type::Number(options.decimal.or(file).unwrap_or(Decimal::Point))
+                }
+                kind => kind.unwrap_or_else(unclear),
+            };
             if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
                 notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
             }
@@ -341,7 +377,7 @@ impl Csv {
         if let Some(key) = key.filter(|_| options.drops_key) {
             columns[key] = None;
         }
-        Ok(Csv { separator: rows.separator, above, key, columns, skipped, notices })
+        Ok(Csv { separator: rows.separator, above, key, columns, skipped, count, notices })
     }
 
     /// Reads the same table again and returns its records.
@@ -356,7 +392,7 @@ impl Csv {
         rows.columns = self.columns.len();
         let (mut row, mut json) = (0, Vec::new());
         Ok(batches(move |pairs| {
-            let has_row = rows.next().map_err(ArrowError::CsvError)?;
+            let has_row = row < self.count && rows.next().map_err(ArrowError::CsvError)?;
             if has_row && !self.skipped.contains(&row) {
                 self.write(&rows.record, &mut json);
                 let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
@@ -377,7 +413,12 @@ impl Csv {
             raw::put_name(json, name);
             match (kind, cell.trim()) {
                 (_, "") => json.extend(b"null"),
-                (Type::Number(decimal), cell) => json.extend(decimal.number(cell).as_deref().unwrap_or("null").bytes()),
+                (Type::Number(decimal), cell) => match (decimal.number(cell), boolean(cell)) {
+                    (Some(number), _) => json.extend(number.bytes()),
+                    (None, Some(truth)) => json.extend(truth.to_string().bytes()),
+                    (None, None) if is_missing(cell) => json.extend(b"null"),
+                    (None, None) => write::text(cell, json),
+                },
                 (Type::Boolean, cell) => {
                     json.extend(boolean(cell).map_or("null", |truth| if truth { "true" } else { "false" }).bytes());
                 }

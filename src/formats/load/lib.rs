@@ -12,7 +12,7 @@
 //!
 //! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
 //! its last line is reported before the first record is sent. The types of columns are inferred from their values, and
-//! `odd_rows` tells rows of units or totals from records by their look. Both can be wrong.
+//! `odd_rows` tells a row of units from a record by its look. Both can be wrong.
 
 mod cells;
 pub mod csv;

@@ -1,11 +1,11 @@
-//! Finds rows of a table that are no records: units below the names, and totals and remarks at the end.
+//! Finds rows of a table that are no records: units below the names, and totals at the end.
 //!
-//! Such a row has a word in a column whose other cells begin with digits. In the middle of a table it is a record with an
-//! unusual value.
+//! Such a row has a word in a column whose other cells begin with digits. A last row is a total only if that word says so, or if
+//! its numbers are the sums of their columns. Any other odd row is a record with an unusual value.
 
 use std::collections::VecDeque;
 
-use super::cells::is_missing;
+use super::cells::{Decimal, is_missing};
 
 /// How many rows below the names may be no records.
 const MAX_UNITS: usize = 2;
@@ -23,6 +23,55 @@ fn is_unit(cell: &str) -> bool {
     UNITS.contains(&cell) || cell.starts_with(['[', '(']) || cell.contains(['°', '%', '€', '$', '£', '²', '³', 'µ'])
 }
 
+/// The words that label a row as a total, in small letters.
+const TOTALS: [&str; 12] = [
+    "total",
+    "totals",
+    "subtotal",
+    "sum",
+    "summe",
+    "gesamt",
+    "insgesamt",
+    "totale",
+    "totaal",
+    "totalt",
+    "suma",
+    "somme",
+];
+
+/// The sums of each column, if its cells are read with a decimal point and with a decimal comma.
+#[derive(Debug, Default)]
+pub(crate) struct Sums(Vec<[f64; 2]>);
+
+fn numbers(cell: &str) -> [Option<f64>; 2] {
+    match cell.parse::<u32>() {
+        Ok(number) => [Some(number.into()); 2],
+        Err(_) if !cell.starts_with(|it: char| it.is_ascii_digit() || it == '-') => [None; 2],
+        Err(_) => [Decimal::Point, Decimal::Comma].map(|sign| sign.number(cell)?.parse().ok()),
+    }
+}
+
+impl Sums {
+    /// Adds a cell, or with a `factor` of -1 removes it.
+    pub(crate) fn add(&mut self, column: usize, cell: &str, factor: f64) {
+        self.0.resize(self.0.len().max(column + 1), [0.0; 2]);
+        for (sum, number) in self.0[column].iter_mut().zip(numbers(cell)) {
+            *sum += factor * number.unwrap_or_default();
+        }
+    }
+
+    /// Removes the last row. Returns whether it has numbers other than 0, and each is the sum of the rows above it.
+    fn end_with(&mut self, cells: &[String]) -> bool {
+        cells.iter().enumerate().for_each(|(column, cell)| self.add(column, cell, -1.0));
+        let is_sum = |sign: usize| {
+            let pairs =
+                || cells.iter().zip(&self.0).filter_map(|(cell, sums)| Some((numbers(cell)[sign]?, sums[sign])));
+            pairs().any(|(own, _)| own != 0.0) && pairs().all(|(own, sum)| (own - sum).abs() <= own.abs() * 1e-12)
+        };
+        is_sum(0) || is_sum(1)
+    }
+}
+
 /// A row that may be no record.
 #[derive(Debug)]
 pub(crate) struct OddRow {
@@ -36,6 +85,7 @@ pub(crate) struct OddRow {
 pub(crate) struct OddRows {
     first: Vec<OddRow>,
     last: VecDeque<OddRow>,
+    pub(crate) sums: Sums,
 }
 
 impl OddRows {
@@ -51,9 +101,9 @@ impl OddRows {
     }
 
     /// Returns the rows directly below the names and at the end that are no records, each with a column that shows it.
-    /// `is_odd` returns whether a cell is a word in a column of digits.
-    pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Vec<(OddRow, usize)> {
-        let OddRows { first, last } = self;
+    /// `is_odd` returns whether a cell is a word in a column of digits. The second list has the odd rows at the end that are sent.
+    pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
+        let OddRows { first, last, mut sums } = self;
         let label = |row: &OddRow| {
             // A total begins with a word, and so do units. An id has a digit in each word, such as `C536379`.
             let (column, cell) =
@@ -78,14 +128,14 @@ impl OddRows {
                 _ => break,
             }
         }
-        let mut totals = Vec::new();
+        let (mut totals, mut sent) = (Vec::new(), Vec::new());
         for (row, after) in last.into_iter().rev().zip(0..) {
-            match label(&row) {
-                Some(column) if row.row + after + 1 == count => totals.push((row, column)),
-                _ => break,
-            }
+            let Some(column) = label(&row).filter(|_| row.row + after + 1 == count) else { break };
+            let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
+            let is_total = sums.end_with(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
+            if is_total { &mut totals } else { &mut sent }.insert(0, (row, column));
         }
-        skipped.extend(totals.into_iter().rev());
-        skipped
+        skipped.extend(totals);
+        [skipped, sent]
     }
 }

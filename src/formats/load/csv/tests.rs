@@ -131,7 +131,7 @@ fn units_and_totals_are_no_records() {
         (format!("id,height,weight\n,-,\n{rows}"), 2, "\"-\" in column \"height\""),
         (format!("id,height,weight\n-,cm,kg\n{rows}"), 2, "\"cm\" in column \"height\""),
         (format!("id,height,weight\n{rows}Total,,110.5\n"), 4, "\"Total\" in column \"id\""),
-        (format!("id,height,weight\n{rows}\nSource: survey\n"), 5, "\"Source: survey\" in column \"id\""),
+        (format!("id,height,weight\n{rows}\nAll,330,110.5\n"), 5, "\"All\" in column \"id\""),
     ] {
         let (records, notices) = read(&text, &CsvOptions::default()).unwrap();
         assert_eq!(records.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), expected, "{text}");
@@ -144,7 +144,7 @@ fn units_and_totals_are_no_records() {
     let (records, notices) = read("who,price\nAnn,free\nBob,5\nEve,20\n", &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), &*records[1].1), (3, r#"{"who":"Bob","price":"5"}"#));
     assert_eq!(notices, ["column \"price\" is sent as text: \"free\" in line 2 is not a number"]);
-    let dates = "day,sales\n2026-01-01,5\n2026-01-02,7\nTotal,12\nMean,6\n";
+    let dates = "day,sales\n2026-01-01,5\n2026-01-02,7\nTotal,12\nSum,12\n";
     let (records, notices) = read(dates, &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), notices.len(), &*records[1].1), (2, 2, r#"{"day":"2026-01-02","sales":7}"#));
     let text = CsvOptions { text: vec!["day".to_owned()], ..CsvOptions::default() };
