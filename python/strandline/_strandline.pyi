@@ -74,11 +74,13 @@ from strandline.typing import (
     CapturedTables,
     Configs,
     ConfigValue,
+    Dataclass,
     Duration,
     Format,
     Headers,
     Mask,
     MirrorOptions,
+    Model,
     Moment,
     Moments,
     Names,
@@ -91,12 +93,15 @@ from strandline.typing import (
     Payload,
     PipelineOptions,
     Position,
+    ProtobufMessage,
     RebalanceCallback,
+    Schema,
     Settings,
     SinkOptions,
     Size,
     TopicName,
     Topics,
+    ValueFormat,
 )
 
 __all__ = [
@@ -261,6 +266,7 @@ def _read_image_variables(
     variables: dict[str, str],
 ) -> tuple[list[tuple[str, str]], list[tuple[str, int, dict[str, str]]]]: ...
 def _join_types(types: bytes) -> bytes | None: ...
+def _first_misfit(table: ArrowStream, schema: Schema, format: str | None) -> tuple[int, str] | None: ...
 def _json_texts(cells: list[Any], style: str, allow_nan: bool) -> list[str | None]: ...
 
 @final
@@ -1905,11 +1911,16 @@ class Producer(_Producers):
     def send(
         self,
         topic: TopicName,
-        value: Payload | None = None,
-        key: Payload | None = None,
+        value: Payload | ProtobufMessage | None = None,
+        key: Payload | ProtobufMessage | None = None,
         partition: int | None = None,
         timestamp: Moment | None = None,
         headers: Headers | None = None,
+        *,
+        value_format: ValueFormat | None = None,
+        schema: Schema | None = None,
+        key_format: ValueFormat | None = None,
+        key_schema: Schema | None = None,
     ) -> Delivery:
         """Accept a record for sending, and return at once.
 
@@ -1931,6 +1942,14 @@ class Producer(_Producers):
             is older than the retention of the topic causes a warning.
         headers : dict or list of pairs, optional
             Names (`str`) and values (bytes, `str` or `None`).
+        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+            By default the language of `schema`, and otherwise "json". The others need a schema registry, and without
+            `schema` they use the latest schema of the topic's subject.
+        schema : Schema, optional
+            A schema of Arrow, a pydantic model, a dataclass, the text of an Avro, Protobuf or JSON schema, or a
+            generated Protobuf class. The first call registers it. Values are converted to its types if that is exact.
+        key_format, key_schema : optional
+            The same for the key.
 
         Returns
         -------
@@ -1939,6 +1958,8 @@ class Producer(_Producers):
 
         Raises
         ------
+        ValueError
+            If the value or the key does not fit its schema. The error names the field, its value and its type.
         BufferExhaustedError
             If `buffer_memory` is still used up after `max_block_ms`.
         InvalidRequestError
@@ -1959,13 +1980,15 @@ class Producer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any]],
+        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text", "utf8"] = "binary",
+        key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
+        key_schema: Schema | None = None,
         keep_key: bool = False,
         value: str | list[str] | None = None,
-        value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
+        value_format: ValueFormat | None = None,
+        schema: Schema | None = None,
         partition: int | str | None = None,
         timestamp: str | None = None,
         headers: str | None = None,
@@ -1984,13 +2007,16 @@ class Producer(_Producers):
         data : table
             Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
             batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
-            Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default.
+            Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default. With
+            `schema`, the list may have models, dataclasses or Protobuf messages.
         key : str or list of str, optional
             A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
             `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
             Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
-        key_format : {"binary", "text"}, default "binary"
-            "text" sends the column `key` as text, such as `b"42"`.
+        key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
+            "text" sends the column `key` as text, such as `b"42"`. The last four are as in `send`.
+        key_schema : Schema, optional
+            The schema of the keys, as in `send`.
         keep_key : bool, default False
             Whether the default value also has the columns of the key.
         value : str or list of str, optional
@@ -1998,10 +2024,13 @@ class Producer(_Producers):
         partition : int or str, optional
             A number, or a column of numbers. By default the key selects the partition, or the producer if there is
             no key.
-        value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-            The format of a value that is made of several columns. All but "json" need a schema registry: the value has
-            the schema of the topic's subject if the columns fit into it, and otherwise one that is made from the
-            columns and registered.
+        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+            By default the language of `schema`, and otherwise "json". The others need a schema registry. Without
+            `schema`, the value has the schema of the topic's subject if the columns fit into it, and otherwise one
+            that is inferred from the columns and registered.
+        schema : Schema, optional
+            The schema of the values, as in `send`. A row that does not fit it fails. A column that it names is in
+            the value, even if it is the key or the timestamp too.
         tombstones : str, optional
             A column of booleans. A row with `True` becomes a record without a value, which deletes its key from a
             compacted topic.
@@ -2121,22 +2150,27 @@ class AsyncProducer(_Producers):
     def send(
         self,
         topic: TopicName,
-        value: Payload | None = None,
-        key: Payload | None = None,
+        value: Payload | ProtobufMessage | None = None,
+        key: Payload | ProtobufMessage | None = None,
         partition: int | None = None,
         timestamp: Moment | None = None,
         headers: Headers | None = None,
+        *,
+        value_format: ValueFormat | None = None,
+        schema: Schema | None = None,
+        key_format: ValueFormat | None = None,
+        key_schema: Schema | None = None,
     ) -> AsyncDelivery:
         """Accept a record for sending, and return an awaitable of its metadata.
 
         The call itself accepts the record, so records are sent in the order of the calls, whether or not they are
         awaited. It never waits. While the topic's metadata is unknown or `buffer_memory` (32 MiB) is used up,
         records wait in a line, each up to `max_block_ms`. This line may use up to `buffer_memory` once more.
-        Cancelling the wait does not cancel the record.
+        Cancelling the wait does not cancel the record. Only the first record with a schema waits, for the registry.
 
         Parameters
         ----------
-        topic, value, key, partition, timestamp, headers
+        topic, value, key, partition, timestamp, headers, value_format, schema, key_format, key_schema
             As in `Producer.send`.
 
         Returns
@@ -2164,13 +2198,15 @@ class AsyncProducer(_Producers):
     def send_table(
         self,
         topic: TopicName,
-        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any]],
+        data: ArrowStream | ArrowArray | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text", "utf8"] = "binary",
+        key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
+        key_schema: Schema | None = None,
         keep_key: bool = False,
         value: str | list[str] | None = None,
-        value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
+        value_format: ValueFormat | None = None,
+        schema: Schema | None = None,
         partition: int | str | None = None,
         timestamp: str | None = None,
         headers: str | None = None,
@@ -2184,7 +2220,9 @@ class AsyncProducer(_Producers):
 
         Parameters
         ----------
-        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan, pace
+        topic, data, key, key_format, key_schema, keep_key, value, value_format, schema
+            As in `Producer.send_table`.
+        partition, timestamp, headers, tombstones, allow_nan, pace
             As in `Producer.send_table`, with the same result and errors.
 
         Examples
@@ -3311,7 +3349,7 @@ class Topic:
         key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
         value_format: Format
         | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | None = None,
+        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3417,7 +3455,7 @@ class Topic:
         key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
         value_format: Format
         | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | None = None,
+        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3765,7 +3803,7 @@ class DataDirTopic:
         key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
         value_format: Format
         | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | None = None,
+        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from strandline._pipelines.preview import Inputs
     from strandline._pipelines.runner import Runner
     from strandline._strandline import Client, Cluster
-    from strandline.typing import Duration, FrameKind, Input, Position, Size, TopicName
+    from strandline.typing import Duration, FrameKind, Input, Position, Schema, Size, TopicName
 
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
@@ -122,7 +122,7 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     ----------
     key : str or list of str
         The columns that identify a row. If each input of rows has them, a call gets only the keys of its rows.
-    schema : pyarrow.Schema or dict of str to type
+    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass
         All its columns, with those of the key.
     ttl : float, str or timedelta, optional
         Drops a key this long after its last row, by the time of the rows.
@@ -228,7 +228,11 @@ class Pipeline(BaseJob):
         Whether those columns stay in the value too.
     tombstones : str or dict of str to str, optional
         A column of booleans: a row with `True` deletes its key from its topic or state. A dict has it by result.
-    value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
+    value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        By default the language of `output_schema`, and otherwise "json".
+    output_schema : Schema or dict of str to Schema, optional
+        The schema of the output's values, as in `Producer.send`; a dict has it by topic. Without it, the types of each
+        result follow its values.
     window : float, str, timedelta or sessions, optional
         The length of tumbling windows, which may be months or years: "1mo", "1y". Without one, each call gets the rows
         that are new.
@@ -262,7 +266,8 @@ class Pipeline(BaseJob):
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         keep_key: bool = True,
         tombstones: str | Mapping[str, str] | None = None,
-        value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
+        value_format: Literal["json", "json-schema", "avro", "protobuf"] | None = None,
+        output_schema: Schema | Mapping[str, Schema] | None = None,
         window: Duration | Sessions | None = None,
         every: Duration | None = None,
         zone: str | ZoneInfo | None = None,
@@ -288,6 +293,7 @@ class Pipeline(BaseJob):
             key=key,
             keep_key=keep_key,
             value_format=value_format,
+            output_schema=output_schema,
             **windows_of_arguments(window, every, zone),
             lateness=millis("lateness", lateness),
             idle=None if idle is None else millis("idle", idle),

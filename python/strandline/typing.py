@@ -104,6 +104,13 @@ class Model(Protocol):
         """Return it as JSON."""
 
 
+class ProtobufMessage(Protocol):
+    """An instance of a generated Protobuf class."""
+
+    def SerializeToString(self) -> bytes:  # noqa: N802
+        """Return it in Protobuf's binary format."""
+
+
 Bytes: TypeAlias = Buffer | str
 """Bytes, or text, which is sent as UTF-8."""
 
@@ -135,6 +142,14 @@ class ArrowSchema(Protocol):
 
     def __arrow_c_schema__(self) -> object:
         """Return it through Arrow's PyCapsule interface."""
+
+
+Schema: TypeAlias = ArrowSchema | type[Any] | str | Mapping[str, Any]
+"""A declared schema: one of Arrow, a pydantic model, a dataclass, a generated Protobuf class, or the text of an Avro,
+Protobuf or JSON schema. A dict has names with Arrow's types, or is such a text, parsed."""
+
+ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf"]
+"""The format in which keys or values are written. All but "json" begin with the id of their schema in a registry."""
 
 
 class ArrowStream(Protocol):
@@ -169,7 +184,8 @@ class PipelineOptions(_Inputs, total=False):
     key: str | list[str] | Mapping[str, str | list[str]] | None
     keep_key: bool
     tombstones: str | Mapping[str, str] | None
-    value_format: Literal["json", "json-schema", "avro", "protobuf"]
+    value_format: ValueFormat | None
+    output_schema: Schema | Mapping[str, Schema] | None
     window: Duration | Sessions | None
     every: Duration | None
     zone: str | ZoneInfo | None
@@ -242,10 +258,13 @@ __all__ = [
     "Payload",
     "PipelineOptions",
     "Position",
+    "ProtobufMessage",
     "RebalanceCallback",
+    "Schema",
     "Settings",
     "SinkOptions",
     "Size",
     "TopicName",
     "Topics",
+    "ValueFormat",
 ]

@@ -15,6 +15,7 @@ from strandline._pipelines import states
 from strandline._pipelines.inputs import topic_id
 from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
 from strandline._pipelines.topics import retention_of
+from strandline._schemas import to_arrow
 
 if TYPE_CHECKING:
     from strandline._pipelines.keyed import KeyedRows
@@ -38,7 +39,7 @@ def checked_schema(schema: Any) -> pa.Schema:
         for at in range(kind.num_fields):
             check(name, kind.field(at).type)
 
-    fields = pa.schema([(it.name, it.type) for it in pa.schema(schema)])
+    fields = pa.schema([(it.name, it.type) for it in to_arrow(schema)])
     for field in fields:
         check(field.name, field.type)
     return fields

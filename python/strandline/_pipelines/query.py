@@ -228,7 +228,7 @@ class Query:
         if not (parts := untyped.untyped_parts(inputs)):
             return self._converted(self._run(inputs))
         self._log_untyped_columns(inputs, parts)
-        form, has_texts = self.spec.value_format, False
+        has_texts = False
         try:
             results = self._converted(self._run(inputs))
         except self._failures() as error:
@@ -237,10 +237,10 @@ class Query:
                     error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
                 raise
             results, has_texts = found, True
-        if form == "json":
-            return results
         typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
         for topic, table in results.items():
+            if (form := self.spec.inferred_format(topic)) == "json":
+                continue
             if self.spec.sql is None or self.has_side_effects or form == "json-schema":
                 names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
             else:
@@ -315,7 +315,9 @@ class Query:
         for topic, frame in results.items():
             if frame is not None:
                 what = f"the result for {topic}" if topic else "the result"
-                tables[topic] = to_table(frame, what, spec.keys_of(topic), spec.value_format, spec.sql is not None)
+                tables[topic] = to_table(
+                    frame, what, spec.keys_of(topic), spec.inferred_format(topic), spec.sql is not None
+                )
         _check_tombstones(spec, tables, is_exact)
         return tables
 
@@ -338,8 +340,8 @@ class Query:
                 # A transaction of DuckDB writes to one database only, so DuckDB refuses to write to an attached one.
                 self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
             if isinstance(self.spec.query, dict):
-                return {name: self._select(statement, inputs) for name, statement in self.spec.query.items()}
-            return self._select(self.spec.query, inputs)
+                return {name: self._select(name, statement, inputs) for name, statement in self.spec.query.items()}
+            return self._select(self.spec.output or NO_TOPIC, self.spec.query, inputs)
         except duckdb.TransactionException as error:
             if not is_guarded:
                 raise
@@ -350,12 +352,12 @@ class Query:
         finally:
             self._connection.rollback()
 
-    def _select(self, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
+    def _select(self, topic: str, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
             self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
-        return of_relation(result, self.spec.value_format == "protobuf")
+        return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
 
     def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by its times, so that its order does not depend on how many windows a call has."""

@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from strandline._arguments import convert
 from strandline._pipelines.grid import DAY, Grid
 from strandline._pipelines.sql import Sql, of_all
+from strandline._schemas import for_scan, is_by_topic
 from strandline.errors import PipelineError as PipelineError
 
 if TYPE_CHECKING:
@@ -134,6 +135,8 @@ def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if (columns := options.get("columns")) is not None:
         names = [columns] if isinstance(columns, str) else columns
         checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
+    if options.get("schema") is not None:
+        checked["schema"] = for_scan(options["schema"])
     if (partitions := options.get("partitions")) is not None:
         checked["partitions"] = convert.numbers("partitions", partitions)
     return checked
@@ -207,7 +210,7 @@ class Spec:
     tables: dict[str, Table]
     output: str | None
     key: str | list[str] | Mapping[str, str | list[str]] | None
-    value_format: str
+    value_format: str | None
     grid: Grid | None
     lateness: int
     idle: int | None
@@ -221,6 +224,7 @@ class Spec:
     # than a step of the grid by `overlap`.
     sessions: Sessions | None = None
     overlap: int = 0
+    output_schema: Any = None
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
@@ -249,8 +253,14 @@ class Spec:
                 f"key is a dict of topic to columns, and lacks the output {self.output}",
             ),
             (
-                self.value_format not in ("json", "json-schema", "avro", "protobuf"),
+                self.value_format not in (None, "json", "json-schema", "avro", "protobuf"),
                 'value_format must be "json", "json-schema", "avro" or "protobuf"',
+            ),
+            (
+                is_by_topic(self.output_schema)
+                and self.sql is not None
+                and {*self.output_schema} - {*self.named_outputs()},
+                f"output_schema is a dict of topic to schema, and must name only its outputs, {self.named_outputs()}",
             ),
         ]:
             if is_wrong:
@@ -291,6 +301,21 @@ class Spec:
         """Return the topics that it is known to write before its query has run."""
         named = [it for it in self.query if it not in self.states] if isinstance(self.query, dict) else []
         return [*dict.fromkeys(named if self.output is None else [self.output, *named])]
+
+    def schema_of(self, result: str) -> Any:
+        """Return the schema that is declared for a result, if there is one. A state has its own."""
+        if result in self.states and result != self.output:
+            return None
+        return self.output_schema.get(result) if is_by_topic(self.output_schema) else self.output_schema
+
+    def inferred_format(self, result: str) -> str:
+        """Return the format for which a result's types are prepared. Under a declared schema they stay as they are."""
+        return "json" if self.schema_of(result) is not None else self.value_format or "json"
+
+    def value_of(self, result: str, columns: list[str]) -> list[str]:
+        """Return those of a result's columns that are in its values."""
+        left_out = [self.tombstones_of(result), *([] if self.keep_key else self.keys_of(result))]
+        return [name for name in columns if name not in left_out]
 
     def tombstones_of(self, result: str) -> str | None:
         """Return the column that marks the deletions in a result, if the result has it."""

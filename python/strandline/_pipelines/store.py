@@ -28,6 +28,7 @@ from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.outputs import for_schema, warn_of_float_keys
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import retirement, topic_of
+from strandline._sending.declared import suggestion
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -209,13 +210,16 @@ class Store:
                 if marker is not None and pc.all(table[marker].fill_null(False)).as_py():
                     self._send_tombstones(topic, table, marker, marks)
                     continue
-                key, value = self.spec.key_of(topic), table.column_names
-                if not self.spec.keep_key:
-                    value = [name for name in value if name not in self.spec.keys_of(topic)]
                 warn_of_float_keys(table, self.spec.keys_of(topic))
-                value = [name for name in value if name != marker]
-                rows = for_schema(table, self.spec.value_format)
-                self._send(topic, rows, key=key, value=value, value_format=self.spec.value_format, tombstones=marker)
+                self._send(
+                    topic,
+                    for_schema(table, self.spec.inferred_format(topic)),
+                    key=self.spec.key_of(topic),
+                    value=self.spec.value_of(topic, table.column_names),
+                    value_format=self.spec.value_format,
+                    schema=self.spec.schema_of(topic),
+                    tombstones=marker,
+                )
                 if topic in marks:
                     marks[topic].wrote(self._written[topic])
             for table in rejected:
@@ -250,7 +254,14 @@ class Store:
             self._committed_at = monotonic()
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
-        sent = self._producer.send_table(topic, table, **options)
+        try:
+            sent = self._producer.send_table(topic, table, **options)
+        except (ValueError, errors.SchemaRegistryError) as error:
+            # The argument has another name here.
+            error.args = tuple(
+                it.replace(" schema=pa.", " output_schema=pa.") if isinstance(it, str) else it for it in error.args
+            )
+            raise
         if sent.failed:
             # The other rows of a batch or a transaction fail with the one that was refused.
             row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
@@ -258,6 +269,14 @@ class Store:
                 raise error
             shown = printable(table.slice(row, 1))[0]
             sentence = f"pipeline {self.spec.name!r} could not write {shown!r:.300} to {topic}"
-            raise PipelineError(f"{sentence}: {error}") from error
+            advice = ""
+            if (
+                options.get("schema") is None
+                and options.get("value_format") not in (None, "json")
+                and isinstance(error, errors.InvalidRequestError)
+            ):
+                declared = suggestion({name: shown[name] for name in options["value"]}, "output_schema")
+                advice = f". Or declare the types that you mean: {declared}"
+            raise PipelineError(f"{sentence}: {error}{advice}") from error
         ends = self._written.setdefault(topic, {})
         ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})

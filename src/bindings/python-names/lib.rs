@@ -54,6 +54,7 @@ names! {
     arguments = "strandline._arguments": ArgumentError;
     closing = "strandline._closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
         watch_exit;
+    declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
     errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, KafkaError, NoOffsetForPartitionError,
         SchemaRegistryError, TlsError, _BY_CODE;
@@ -73,6 +74,7 @@ names! {
     progress = "strandline._progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
+    schemas = "strandline._schemas": declaration, for_scan;
     scan = "strandline.scan": Committed, Scan, _left_out;
     sql = "strandline._scans.sql": of_command, sql;
     stream = "strandline.stream": Stream;

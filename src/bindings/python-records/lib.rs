@@ -5,8 +5,10 @@
 pub mod advice;
 pub mod async_delivery;
 pub mod consumer;
+mod declared;
 pub mod delivery;
 pub mod message;
+mod objects;
 pub mod producer;
 mod producer_state;
 pub mod queue;
@@ -19,6 +21,7 @@ use pyo3::prelude::*;
 /// Adds the classes to the extension module. The code that frees an object is compiled in the crate that adds its class, with
 /// the optimization of that crate.
 pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(send_table::_first_misfit, module)?)?;
     module.add_class::<async_delivery::AsyncDelivery>()?;
     module.add_class::<consumer::AsyncConsumer>()?;
     module.add_class::<consumer::Consumer>()?;

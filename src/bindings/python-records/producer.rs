@@ -4,6 +4,7 @@
 //! In an event loop `send` does not wait: a record that cannot be accepted at once waits in its topic's line, see
 //! [`RecordQueue`].
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,18 +18,18 @@ use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::convert::{header_pairs, untracked};
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::{Home, arg, convert, errors, kinds};
-use strandline_python_scan::table_spec::TableSpec;
+use strandline_python_runtime::{Home, arg, convert, errors, kinds, signals};
 use strandline_python_source::Source;
 use strandline_python_source::settings::Config;
 use strandline_record::Header;
 use strandline_scan::TableOptions;
 
 use crate::async_delivery::AsyncDelivery;
+use crate::declared::{Schemas, Wanted};
 use crate::delivery::Delivery;
 use crate::producer_state::{GRACE, Inner};
 use crate::retention::Retention;
-use crate::send_table;
+use crate::send_table::{self, Arguments, Table};
 use crate::transaction::{AsyncTransaction, Transaction};
 
 /// Sends records to a cluster; any number of threads may share one.
@@ -86,6 +87,7 @@ pub struct AsyncProducer(Shared);
 /// The state of both classes.
 struct Shared {
     inner: Home<Arc<Inner>>,
+    schemas: Schemas,
 }
 
 impl Shared {
@@ -101,12 +103,27 @@ impl Shared {
         let (line, retention) = (RecordQueue::new(sender), Retention::default());
         let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;
-        Ok(Shared { inner: Home::new("producer", inner) })
+        Ok(Shared { inner: Home::new("producer", inner), schemas: Schemas::default() })
     }
 
     #[inline]
     fn inner(&self) -> PyResult<&Arc<Inner>> {
         self.inner.get()
+    }
+
+    /// Returns the bytes of a key or a value.
+    #[inline]
+    fn payload<'a>(
+        &self,
+        topic: &str,
+        value: Option<&'a Bound<'_, PyAny>>,
+        wanted: Wanted<'_, '_>,
+    ) -> PyResult<Option<Cow<'a, [u8]>>> {
+        let Some(value) = value else { return Ok(None) };
+        match wanted.is_plain() {
+            true => convert::payload(value, if wanted.is_key { "key" } else { "value" }).map(Some),
+            false => Ok(Some(Cow::Owned(self.schemas.encode(&self.inner()?.source, topic, wanted, value)?))),
+        }
     }
 
     fn repr(&self, class: &str) -> PyResult<String> {
@@ -263,6 +280,14 @@ faces! {
         ///     is older than the retention of the topic causes a warning.
         /// headers : dict or list of pairs, optional
         ///     Names (`str`) and values (bytes, `str` or `None`).
+        /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     By default the language of `schema`, and otherwise "json". The others need a schema registry, and without
+        ///     `schema` they use the latest schema of the topic's subject.
+        /// schema : Schema, optional
+        ///     A schema of Arrow, a pydantic model, a dataclass, the text of an Avro, Protobuf or JSON schema, or a
+        ///     generated Protobuf class. The first call registers it. Values are converted to its types if that is exact.
+        /// key_format, key_schema : optional
+        ///     The same for the key.
         ///
         /// Returns
         /// -------
@@ -271,6 +296,8 @@ faces! {
         ///
         /// Raises
         /// ------
+        /// ValueError
+        ///     If the value or the key does not fit its schema. The error names the field, its value and its type.
         /// BufferExhaustedError
         ///     If `buffer_memory` is still used up after `max_block_ms`.
         /// InvalidRequestError
@@ -287,7 +314,10 @@ faces! {
         /// ...     sent = producer.send("flights", b"EWR-IAH", key="UA", headers={"source": b"nycflights13"})
         /// ...     sent.result(timeout=10).offset
         /// 0
-        #[pyo3(signature = (topic, value=None, key=None, partition=None, timestamp=None, headers=None))]
+        #[pyo3(signature = (
+            topic, value=None, key=None, partition=None, timestamp=None, headers=None, *, value_format=None, schema=None,
+            key_format=None, key_schema=None
+        ))]
         #[allow(clippy::too_many_arguments)]
         fn send(
             &self,
@@ -298,10 +328,16 @@ faces! {
             partition: Option<i32>,
             timestamp: Option<&Bound<'_, PyAny>>,
             headers: Option<&Bound<'_, PyAny>>,
+            value_format: Option<&str>,
+            schema: Option<&Bound<'_, PyAny>>,
+            key_format: Option<&str>,
+            key_schema: Option<&Bound<'_, PyAny>>,
         ) -> PyResult<Delivery> {
             let inner = self.0.inner()?;
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            with_record(topic, value, key, partition, timestamp, headers, |record| {
+            let value = self.0.payload(topic, value, Wanted { is_key: false, format: value_format, schema })?;
+            let key = self.0.payload(topic, key, Wanted { is_key: true, format: key_format, schema: key_schema })?;
+            with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
                     Err(NotSent::Failed(error)) => Err(error),
@@ -324,13 +360,16 @@ faces! {
         /// data : table
         ///     Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
         ///     batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
-        ///     Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default.
+        ///     Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default. With
+        ///     `schema`, the list may have models, dataclasses or Protobuf messages.
         /// key : str or list of str, optional
         ///     A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
         ///     `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
         ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
-        /// key_format : {"binary", "text"}, default "binary"
-        ///     "text" sends the column `key` as text, such as `b"42"`.
+        /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
+        ///     "text" sends the column `key` as text, such as `b"42"`. The last four are as in `send`.
+        /// key_schema : Schema, optional
+        ///     The schema of the keys, as in `send`.
         /// keep_key : bool, default False
         ///     Whether the default value also has the columns of the key.
         /// value : str or list of str, optional
@@ -338,10 +377,13 @@ faces! {
         /// partition : int or str, optional
         ///     A number, or a column of numbers. By default the key selects the partition, or the producer if there is
         ///     no key.
-        /// value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-        ///     The format of a value that is made of several columns. All but "json" need a schema registry: the value has
-        ///     the schema of the topic's subject if the columns fit into it, and otherwise one that is made from the
-        ///     columns and registered.
+        /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     By default the language of `schema`, and otherwise "json". The others need a schema registry. Without
+        ///     `schema`, the value has the schema of the topic's subject if the columns fit into it, and otherwise one
+        ///     that is inferred from the columns and registered.
+        /// schema : Schema, optional
+        ///     The schema of the values, as in `send`. A row that does not fit it fails. A column that it names is in
+        ///     the value, even if it is the key or the timestamp too.
         /// tombstones : str, optional
         ///     A column of booleans. A row with `True` becomes a record without a value, which deletes its key from a
         ///     compacted topic.
@@ -388,8 +430,8 @@ faces! {
         /// >>> copied.rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
+            topic, data, *, key=None, key_format=None, key_schema=None, keep_key=false, value=None, value_format=None,
+            schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -398,10 +440,12 @@ faces! {
             #[pyo3(from_py_with = arg::topic)] topic: String,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
-            key_format: &str,
+            key_format: Option<&str>,
+            key_schema: Option<&Bound<'py, PyAny>>,
             keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
-            value_format: &str,
+            value_format: Option<&str>,
+            schema: Option<&Bound<'py, PyAny>>,
             partition: Option<&Bound<'py, PyAny>>,
             timestamp: Option<String>,
             headers: Option<String>,
@@ -411,10 +455,11 @@ faces! {
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let options = TableSpec::new(options, key_format, keep_key, value_format)?.at_pace(pace)?;
-            let inner = self.0.inner()?;
-            let with_schema = send_table::schema(&inner.source, value_format)?;
-            send_table::send(py, inner, &topic, data, &options, with_schema)
+            let key = Wanted { is_key: true, format: key_format, schema: key_schema };
+            let value = Wanted { is_key: false, format: value_format, schema };
+            let arguments = Arguments { topic, options, keep_key, key, value, pace };
+            let producer = (self.0.inner()?, &self.0.schemas);
+            signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
         }
 
         /// Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
@@ -472,11 +517,11 @@ faces! {
         /// The call itself accepts the record, so records are sent in the order of the calls, whether or not they are
         /// awaited. It never waits. While the topic's metadata is unknown or `buffer_memory` (32 MiB) is used up,
         /// records wait in a line, each up to `max_block_ms`. This line may use up to `buffer_memory` once more.
-        /// Cancelling the wait does not cancel the record.
+        /// Cancelling the wait does not cancel the record. Only the first record with a schema waits, for the registry.
         ///
         /// Parameters
         /// ----------
-        /// topic, value, key, partition, timestamp, headers
+        /// topic, value, key, partition, timestamp, headers, value_format, schema, key_format, key_schema
         ///     As in `Producer.send`.
         ///
         /// Returns
@@ -500,7 +545,10 @@ faces! {
         /// ...         return await producer.send("flights", b"EWR-IAH", key="UA", timestamp="2013-01-01T10:00Z")
         /// >>> asyncio.run(main())
         /// RecordMetadata(topic='flights', partition=0, offset=0, timestamp=1357034400000)
-        #[pyo3(signature = (topic, value=None, key=None, partition=None, timestamp=None, headers=None))]
+        #[pyo3(signature = (
+            topic, value=None, key=None, partition=None, timestamp=None, headers=None, *, value_format=None, schema=None,
+            key_format=None, key_schema=None
+        ))]
         #[allow(clippy::too_many_arguments)]
         fn send(
             &self,
@@ -511,11 +559,17 @@ faces! {
             partition: Option<i32>,
             timestamp: Option<&Bound<'_, PyAny>>,
             headers: Option<&Bound<'_, PyAny>>,
+            value_format: Option<&str>,
+            schema: Option<&Bound<'_, PyAny>>,
+            key_format: Option<&str>,
+            key_schema: Option<&Bound<'_, PyAny>>,
         ) -> PyResult<Py<AsyncDelivery>> {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            with_record(topic, value, key, partition, timestamp, headers, |record| {
+            let value = self.0.payload(topic, value, Wanted { is_key: false, format: value_format, schema })?;
+            let key = self.0.payload(topic, key, Wanted { is_key: true, format: key_format, schema: key_schema })?;
+            with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
                 let taken = || {
@@ -536,7 +590,9 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan, pace
+        /// topic, data, key, key_format, key_schema, keep_key, value, value_format, schema
+        ///     As in `Producer.send_table`.
+        /// partition, timestamp, headers, tombstones, allow_nan, pace
         ///     As in `Producer.send_table`, with the same result and errors.
         ///
         /// Examples
@@ -550,8 +606,8 @@ faces! {
         /// >>> asyncio.run(main()).rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
+            topic, data, *, key=None, key_format=None, key_schema=None, keep_key=false, value=None, value_format=None,
+            schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -559,10 +615,12 @@ faces! {
             #[pyo3(from_py_with = arg::topic)] topic: String,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
-            key_format: &str,
+            key_format: Option<&str>,
+            key_schema: Option<&Bound<'py, PyAny>>,
             keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
-            value_format: &str,
+            value_format: Option<&str>,
+            schema: Option<&Bound<'py, PyAny>>,
             partition: Option<&Bound<'py, PyAny>>,
             timestamp: Option<String>,
             headers: Option<String>,
@@ -572,11 +630,11 @@ faces! {
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let options = TableSpec::new(options, key_format, keep_key, value_format)?.at_pace(pace)?;
-            let inner = slf.get().0.inner()?.clone();
-            let with_schema = send_table::schema(&inner.source, value_format)?;
-            let sending = send_table::send_later(inner, topic, data, &options, with_schema)?;
-            Ok(sending.later("AsyncProducer.send_table", slf))
+            let key = Wanted { is_key: true, format: key_format, schema: key_schema };
+            let value = Wanted { is_key: false, format: value_format, schema };
+            let arguments = Arguments { topic, options, keep_key, key, value, pace };
+            let producer = (slf.get().0.inner()?, &slf.get().0.schemas);
+            Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
         }
 
         /// Return a transaction, for a `async with` block: committed at its end, aborted if it raises an exception.
@@ -622,17 +680,15 @@ faces! {
 #[inline]
 fn with_record<T>(
     topic: &str,
-    value: Option<&Bound<'_, PyAny>>,
-    key: Option<&Bound<'_, PyAny>>,
+    value: Option<&[u8]>,
+    key: Option<&[u8]>,
     partition: Option<i32>,
     timestamp: Option<&Bound<'_, PyAny>>,
     headers: Option<&Bound<'_, PyAny>>,
     send: impl FnOnce(&Record<'_>) -> PyResult<T>,
 ) -> PyResult<T> {
-    let value = value.map(|value| convert::payload(value, "value")).transpose()?;
-    let key = key.map(|key| convert::payload(key, "key")).transpose()?;
     let timestamp = timestamp.map(convert::timestamp).transpose()?;
-    let record = Record { topic, partition, timestamp, key: key.as_deref(), value: value.as_deref(), headers: &[] };
+    let record = Record { topic, partition, timestamp, key, value, headers: &[] };
     let Some(headers) = headers else { return send(&record) };
     let pairs = header_pairs(headers)?;
     let headers: Vec<_> =

@@ -1,31 +1,38 @@
 //! A table as records: the implementation of `Producer.send_table`.
 
-use std::iter::Peekable;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use arrow_array::{RecordBatch, RecordBatchReader};
-use arrow_schema::ArrowError;
+use arrow_array::builder::LargeBinaryBuilder;
+use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_schema::{ArrowError, DataType, Field};
+use futures_util::future::BoxFuture;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyList, PyString};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 use strandline_client::producer::bulk::BulkReport;
 use strandline_client::producer::{Bulk, Unseen};
+use strandline_codecs::Error;
+use strandline_codecs::declared::{Declared, ENCODED, Fit};
+use strandline_common::ids::Timestamp;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::{convert, errors, log, signals};
+use strandline_python_runtime::signals::Raised;
+use strandline_python_runtime::{convert, errors, log};
 use strandline_python_scan::arrow_input;
 use strandline_python_scan::arrow_input::Interrupted;
 use strandline_python_scan::table_spec::{Batches, TableSpec};
 use strandline_python_source as source;
-use strandline_python_source::Source;
 use strandline_registry::SchemaType;
-use strandline_registry::client::RegistryClient;
-use strandline_scan::plan::{Made, Placed};
+use strandline_registry::client::RegistryError;
+use strandline_scan::plan::{HAS_TIMESTAMP, Made, Placed};
 use strandline_scan::source::SharedSource;
-use strandline_scan::{FetchSource, SendError, TableOptions, TablePlan, TableSender};
+use strandline_scan::{FetchSource, Pace, SendError, TableOptions, TablePlan, TableSender};
 
+use crate::declared::{Schemas, Wanted};
+use crate::objects;
 use crate::producer_state::Inner;
 
 /// Converts Python's arguments, which say what each column is used for.
@@ -75,139 +82,326 @@ fn made(given: Option<&Bound<'_, PyAny>>, what: &str, default: Made) -> PyResult
     given.extract().map(Made::Object).map_err(wrong)
 }
 
-/// The type of the schema that values get, and the registry for it.
-pub(crate) type WithSchema = Option<(SchemaType, Arc<RegistryClient>)>;
-
-/// Returns what a format of values needs; `None` if they have no schema.
-pub(crate) fn schema(cluster: &Source, value_format: &str) -> PyResult<WithSchema> {
-    let kind = match value_format {
-        "json" => return Ok(None),
-        "json-schema" => SchemaType::Json,
-        "avro" => SchemaType::Avro,
-        "protobuf" => SchemaType::Protobuf,
-        other => {
-            let sentence = format!("value_format is {other:?}: it must be 'json', 'json-schema', 'avro' or 'protobuf'");
-            return Err(PyValueError::new_err(sentence));
-        }
-    };
-    let registry = cluster.registry().cloned().ok_or_else(source::no_registry)?;
-    Ok(Some((kind, registry)))
-}
-
-/// Returns the source of a topic's records. It makes no request until it is read.
-fn records(cluster: &Source, topic: &str) -> PyResult<SharedSource> {
-    let admin = cluster.admin()?;
-    Ok(Arc::new(FetchSource::new(admin.network().clone(), topic, admin.timeout())))
-}
-
 /// How long a thread sends a table before it checks whether the call was cancelled.
 const STEP: Duration = Duration::from_millis(100);
+/// The name of the column with the values of rows that were objects.
+const VALUES: &str = "__encoded_values__";
 
-/// Returns the batches of a table, and the plan for its columns.
-fn read(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<(Batches, TablePlan)> {
-    let (batches, options) = spec.apply(arrow_input::import(data, spec)?)?;
-    let plan = TablePlan::new(&batches.schema(), &options).map_err(error)?;
-    Ok((batches, plan))
+/// Where the schema of a table's keys or values comes from.
+enum Schema {
+    None,
+    Declared(Arc<Declared>),
+    /// The subject has it. For values it is inferred if they do not fit.
+    OfTopic(SchemaType),
 }
 
-/// Returns the first batch without taking it. An error stays for the sender.
-fn first(batches: &mut Peekable<impl Iterator<Item = Result<RecordBatch, ArrowError>>>) -> Option<RecordBatch> {
-    batches.peek()?.as_ref().ok().cloned()
-}
-
-/// Sends a table. Ctrl-C ends it, and the rows that were accepted by then are sent.
-pub(crate) fn send<'py>(
-    py: Python<'py>,
-    inner: &Inner,
-    topic: &str,
-    data: &Bound<'py, PyAny>,
-    spec: &TableSpec,
-    with_schema: WithSchema,
-) -> PyResult<Bound<'py, PyAny>> {
-    let producer = inner.sender();
-    signals::watched(py, |raised| {
-        // This may read a whole scan, for which `send_later` would hold up the event loop. Its wider columns may not fit a
-        // schema that takes those which the scan shows.
-        let checked = with_schema.is_none().then(|| names::frames::checked.call(py, (data,))).transpose()?;
-        let (batches, mut plan) = read(checked.as_ref().unwrap_or(data), spec)?;
-        let schema = batches.schema();
-        let mut batches = Interrupted { batches, raised: raised.clone() }.peekable();
-        if let Some((kind, registry)) = with_schema {
-            let records = records(&inner.source, topic)?;
-            let first = runtime::step_by_step(py, |_| Some(first(&mut batches)))?;
-            plan = runtime::wait(py, plan.with_schema(kind, (&schema, first.as_ref()), &registry, &records))?
-                .map_err(error)?;
-        }
-        let within = producer.config().max_block;
-        let topic = runtime::wait(py, producer.partitions(topic, within))?.map_err(errors::client)?;
-        let bulk = Bulk::new(producer, &topic.name).map_err(errors::client)?;
-        let mut sender = TableSender::new(plan, batches, bulk).map_err(error)?.at_pace(spec.pace);
-        runtime::step_by_step(py, |within| match sender.advance(within) {
-            Ok(false) => None,
-            Ok(true) => Some(Ok(())),
-            Err(error) => Some(Err(error)),
-        })?
-        .map_err(error)?;
-        sender.oldest().map(|oldest| convert::millis(py, oldest)).transpose()?;
-        inner.warn_if_old(py, &topic.name, sender.oldest())?;
-        source::warn(py, &sender.warnings())?;
-        report(py, sender.into_report())
-    })
-}
-
-/// Sends a table from a thread of the runtime, because reading it may run Python code or take long. If the call is
-/// cancelled, the rows that were accepted by then are sent.
-pub(crate) fn send_later(
+/// A table that is ready to be sent.
+pub(crate) struct Table {
     inner: Arc<Inner>,
     topic: String,
-    data: &Bound<'_, PyAny>,
-    spec: &TableSpec,
-    with_schema: WithSchema,
-) -> PyResult<Call> {
-    let (batches, mut plan) = read(data, spec)?;
-    let (schema, mut batches) = (batches.schema(), batches.peekable());
-    let records = with_schema.as_ref().map(|_| records(&inner.source, &topic)).transpose()?;
-    let (waits, pace) = (Arc::new(()), spec.pace);
-    let failed = |_| SendError::Invalid("the thread that sent the table failed".to_owned());
-    let sending = async move {
-        let producer = inner.sender();
-        if let Some(((kind, registry), records)) = with_schema.zip(records) {
-            let rows;
-            (rows, batches) =
-                tokio::task::spawn_blocking(move || (first(&mut batches), batches)).await.map_err(failed)?;
-            plan = plan.with_schema(kind, (&schema, rows.as_ref()), &registry, &records).await?;
+    batches: Batches,
+    options: TableOptions,
+    /// Those of the keys and of the values.
+    schemas: [Schema; 2],
+    /// The records of the topic, which inference may read.
+    records: Option<SharedSource>,
+    pace: Option<Pace>,
+}
+
+/// The arguments of `send_table`, beside its data.
+pub(crate) struct Arguments<'a, 'py> {
+    pub(crate) topic: String,
+    pub(crate) options: TableOptions,
+    pub(crate) keep_key: bool,
+    pub(crate) key: Wanted<'a, 'py>,
+    pub(crate) value: Wanted<'a, 'py>,
+    pub(crate) pace: Option<f64>,
+}
+
+impl Table {
+    /// Checks the arguments, and begins to read the data. An event loop cannot `wait` for a scan or for the registry.
+    pub(crate) fn new(
+        (inner, schemas): (&Arc<Inner>, &Schemas),
+        data: &Bound<'_, PyAny>,
+        arguments: Arguments<'_, '_>,
+        waits: bool,
+    ) -> PyResult<Table> {
+        let (py, Arguments { topic, options, keep_key, mut key, value, pace }) = (data.py(), arguments);
+        let is_framed = matches!(key.format, Some("json-schema" | "avro" | "protobuf")) || key.schema.is_some();
+        if is_framed && options.key == Made::Null {
+            return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }
-        let topic = producer.partitions(&topic, producer.config().max_block).await?;
-        let (waited, shared, name) = (Arc::downgrade(&waits), inner.clone(), topic.name.clone());
-        let thread = tokio::task::spawn_blocking(move || {
-            let bulk = Bulk::new(shared.sender(), &name)?;
-            let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
-            while !sender.advance(STEP)? {
-                if waited.strong_count() == 0 || runtime::running().is_none() {
-                    break;
-                }
+        if options.allow_nan && value.schema.is_some() {
+            return Err(PyValueError::new_err("allow_nan works only without a schema"));
+        }
+        let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
+        let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
+        let schema = |wanted: Wanted<'_, '_>| {
+            let (declared, language) = (schemas.declared(&topic, wanted)?, wanted.language()?);
+            if declared.as_ref().map_or(language.is_some(), |it| it.needs_id()) && inner.source.registry().is_none() {
+                return Err(source::no_registry());
             }
-            Ok::<_, SendError>((sender.oldest(), sender.warnings(), sender.into_report()))
-        });
-        let done = thread.await;
-        drop(waits);
-        let (oldest, of_rows, sent) = done.map_err(failed)??;
-        let warning = match inner.retention.claim(&inner.source, &topic.name, oldest) {
-            Some(age) => inner.retention.check(&inner.source, &topic.name, age).await,
-            None => None,
+            Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
         };
-        Ok::<_, SendError>((sent, oldest, warning.into_iter().chain(of_rows).collect::<Vec<_>>()))
+        let mut schemas = [schema(key)?, schema(value)?];
+        let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
+        let read = match &schemas[1] {
+            Schema::Declared(declared) => {
+                let fields = declared.fields().unwrap_or_default();
+                if spec.options.value == Made::Rest
+                    && key_format != "binary"
+                    && spec.options.key.names().iter().any(|it| fields.contains(it))
+                {
+                    spec.options.value = Made::RestAndKey;
+                }
+                // As for Avro, each object in a column keeps its own type.
+                "avro".clone_into(&mut spec.format);
+                if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None }
+            }
+            Schema::OfTopic(kind)
+                if is_list && waits && *kind != SchemaType::Json && !matches!(spec.options.value, Made::Column(_)) =>
+            {
+                let registry = inner.source.registry().ok_or_else(source::no_registry)?;
+                // Inference reports a registry that fails, after it has checked the rows.
+                let latest = runtime::wait(py, Declared::latest(registry, (&topic, false), *kind))?;
+                let latest = match latest {
+                    Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(self::error(error)),
+                    latest => latest.ok().flatten().filter(Declared::is_unambiguous),
+                };
+                let read = latest.as_ref().map(|it| of_objects(data, &spec, it, Fit::Inferred)).transpose()?.flatten();
+                if let Some(latest) = latest.filter(|_| read.is_some()) {
+                    schemas[1] = Schema::Declared(Arc::new(latest));
+                }
+                read
+            }
+            _ => None,
+        };
+        let (batches, options) = match read {
+            Some(read) => read,
+            // This may read a whole scan. Its wider columns may not fit a schema that takes those which the scan shows.
+            None if waits && !matches!(schemas[1], Schema::OfTopic(_)) => {
+                spec.apply(arrow_input::import(&names::frames::checked.call(py, (data,))?, &spec)?)?
+            }
+            None => spec.apply(arrow_input::import(data, &spec)?)?,
+        };
+        if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
+            TablePlan::new(&batches.schema(), &options).map_err(error)?;
+        }
+        let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
+        let records =
+            admin.map(|it| Arc::new(FetchSource::new(it.network().clone(), &topic, it.timeout())) as SharedSource);
+        Ok(Table { inner: inner.clone(), topic, batches, options, schemas, records, pace: spec.pace })
+    }
+
+    /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
+    pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &Raised) -> PyResult<Bound<'py, PyAny>> {
+        let schema = self.batches.schema();
+        let batches = RecordBatchIterator::new(Interrupted { batches: self.batches, raised: raised.clone() }, schema);
+        report(py, Table { batches: Box::new(batches), ..self }.send(&Thread::Caller(py))?)
+    }
+
+    /// Sends the table from a thread of the runtime, because reading it may run Python code or take long. If the call is
+    /// cancelled, the rows that were accepted by then are sent.
+    pub(crate) fn send_later(self) -> Call {
+        let sending = async move {
+            let waits = Arc::new(());
+            let thread = Arc::downgrade(&waits);
+            let sent = tokio::task::spawn_blocking(move || self.send(&Thread::Pool(thread))).await;
+            drop(waits);
+            sent
+        };
+        Call::raw(sending, |py, sent| {
+            let sent = sent.map_err(|_| PyValueError::new_err("the thread that sent the table failed"))??;
+            Ok(report(py, sent)?.unbind())
+        })
+    }
+
+    fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
+        let Table { inner, topic, batches, options, schemas, records, pace } = self;
+        let (producer, columns, mut batches) = (inner.sender(), batches.schema(), batches.peekable());
+        let registry = || inner.source.registry().ok_or_else(|| SendError::Invalid("there is no registry".to_owned()));
+        let mut declared = [None, None];
+        for (at, schema) in schemas.iter().enumerate() {
+            declared[at] = match schema {
+                Schema::Declared(own) => Some(own.clone()),
+                Schema::OfTopic(kind) if at == 0 => {
+                    let latest = thread.wait(Declared::latest(registry()?, (&topic, true), *kind))??;
+                    let lacks =
+                        || format!("the keys of topic {topic} have no schema in {kind}: declare it with key_schema=");
+                    Some(Arc::new(latest.ok_or_else(|| SendError::Invalid(lacks()))?))
+                }
+                _ => None,
+            };
+        }
+        let mut plan = TablePlan::declared(&columns, &options, declared.clone())?;
+        for (own, is_key) in declared.iter().zip([true, false]) {
+            if let Some(own) = own.as_ref().filter(|it| it.needs_id()) {
+                thread.wait(own.register(registry()?, (&topic, is_key)))??;
+            }
+        }
+        if let (Schema::OfTopic(kind), Some(records)) = (&schemas[1], records) {
+            // An error of the first batch stays for the sender.
+            let mut first = None;
+            thread.steps(&mut |_| {
+                first = batches.peek().and_then(|batch| batch.as_ref().ok().cloned());
+                Some(Ok(()))
+            })?;
+            plan = thread.wait(plan.inferred(*kind, (&columns, first.as_ref()), registry()?, &records))??;
+        }
+        let topic = thread
+            .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
+            .map_err(SendError::from)?;
+        let bulk = Bulk::new(producer, &topic.name).map_err(SendError::from)?;
+        let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
+        thread.steps(&mut |within| sender.advance(within).map(|is_done| is_done.then_some(())).transpose())?;
+        let (oldest, mut warnings) = (sender.oldest(), sender.warnings());
+        if let Some(age) = inner.retention.claim(&inner.source, &topic.name, oldest) {
+            warnings.splice(..0, thread.wait(Box::pin(inner.retention.check(&inner.source, &topic.name, age)))?);
+        }
+        Ok((sender.into_report(), oldest, warnings))
+    }
+}
+
+/// The results of the rows, their oldest timestamp, and the warnings.
+type Sent = (BulkReport, Option<Timestamp>, Vec<String>);
+
+/// Why a table was not sent to its end. It becomes an exception only where the GIL is held.
+enum Stopped {
+    Send(SendError),
+    Python(PyErr),
+}
+
+impl From<SendError> for Stopped {
+    fn from(error: SendError) -> Stopped {
+        Stopped::Send(error)
+    }
+}
+
+impl From<Error> for Stopped {
+    fn from(error: Error) -> Stopped {
+        Stopped::Send(error.into())
+    }
+}
+
+impl From<PyErr> for Stopped {
+    fn from(error: PyErr) -> Stopped {
+        Stopped::Python(error)
+    }
+}
+
+impl From<Stopped> for PyErr {
+    fn from(stopped: Stopped) -> PyErr {
+        match stopped {
+            Stopped::Send(cause) => error(cause),
+            Stopped::Python(error) => error,
+        }
+    }
+}
+
+/// The thread that sends a table.
+enum Thread<'py> {
+    Caller(Python<'py>),
+    /// One of the runtime, with what its caller holds while it waits.
+    Pool(Weak<()>),
+}
+
+impl Thread<'_> {
+    fn wait<T: Send>(&self, future: BoxFuture<'_, T>) -> PyResult<T> {
+        match self {
+            Thread::Caller(py) => runtime::wait(*py, future),
+            Thread::Pool(_) => Ok(tokio::runtime::Handle::current().block_on(future)),
+        }
+    }
+
+    /// Calls `step` until it has a result, or the call is interrupted or cancelled.
+    fn steps(&self, step: &mut (dyn FnMut(Duration) -> Option<Result<(), SendError>> + Send)) -> Result<(), Stopped> {
+        let caller = match self {
+            Thread::Caller(py) => return Ok(runtime::step_by_step(*py, step)??),
+            Thread::Pool(caller) => caller,
+        };
+        while caller.strong_count() > 0 && runtime::running().is_some() {
+            if let Some(done) = step(STEP) {
+                return Ok(done?);
+            }
+        }
+        Err(SendError::Invalid("the call was cancelled".to_owned()).into())
+    }
+}
+
+/// Writes the values of rows that are objects. Returns them as a column beside the columns that have other uses; `None` if
+/// inference must decide about a row.
+fn of_objects(
+    rows: &Bound<'_, PyAny>,
+    spec: &TableSpec,
+    declared: &Declared,
+    fit: Fit,
+) -> PyResult<Option<(Batches, TableOptions)>> {
+    let (py, given) = (rows.py(), &spec.options);
+    let mut others = spec.clone();
+    others.options.value = Made::Null;
+    let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
+    let kept = declared.fields().filter(|_| fit == Fit::Exact).unwrap_or_default();
+    let (is_alone, is_declared) = (matches!(given.value, Made::Column(_)), fit == Fit::Exact);
+    let split = names::declared::split
+        .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
+    let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
+        return Ok(None);
     };
-    Ok(Call::raw(sending, |py, done| {
-        let (sent, oldest, warnings) = done.map_err(error)?;
-        oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
-        source::warn(py, &warnings)?;
-        Ok(report(py, sent)?.unbind())
-    }))
+    let (mut cells, mut out) = (LargeBinaryBuilder::new(), Vec::new());
+    for value in &values {
+        py.check_signals()?;
+        out.clear();
+        out.push(0);
+        match objects::write(declared, &value, fit, &mut out)? {
+            _ if value.is_none() => cells.append_null(),
+            Ok(()) => cells.append_value(&out),
+            Err(_) if !is_declared => return Ok(None),
+            Err(problem) => cells.append_value(format!("\u{1}{problem}")),
+        }
+    }
+    let cells: ArrayRef = Arc::new(cells.finish());
+    let has_time = given.timestamp.as_ref().is_some_and(|it| given.value.names().contains(it) || kept.contains(it));
+    let notes = [("ARROW:extension:name", ENCODED)].into_iter().chain(has_time.then_some((HAS_TIMESTAMP, "")));
+    let notes: HashMap<String, String> = notes.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let field = Arc::new(Field::new(VALUES, DataType::LargeBinary, true).with_metadata(notes));
+    let (mut fields, mut options) = (vec![field], others.options.clone());
+    let mut batches = vec![Ok(Vec::new())];
+    if !used.is_empty() {
+        let read;
+        (read, options) = others.apply(arrow_input::import(&rest, &others)?)?;
+        fields.extend(read.schema().fields().iter().cloned());
+        batches = read.map(|batch| batch.map(|batch| batch.columns().to_vec())).collect();
+    }
+    options.value = Made::Column(VALUES.to_owned());
+    let mut start = 0;
+    let batches = batches.into_iter().map(move |columns| {
+        let columns: Vec<ArrayRef> = columns?;
+        let count = columns.first().map_or(cells.len(), |column| column.len());
+        start += count;
+        // The plan uses only the schema of the reader, not the names in its batches.
+        RecordBatch::try_from_iter([cells.slice(start - count, count)].into_iter().chain(columns).map(|it| ("", it)))
+    });
+    Ok(Some((Box::new(RecordBatchIterator::new(batches, Arc::new(arrow_schema::Schema::new(fields)))), options)))
+}
+
+/// Return the first row of a table that does not fit a schema, with the reason; `None` if all fit. Nothing is registered.
+#[pyfunction]
+pub(crate) fn _first_misfit(
+    table: &Bound<'_, PyAny>,
+    schema: &Bound<'_, PyAny>,
+    format: Option<&str>,
+) -> PyResult<Option<(u64, String)>> {
+    let declared = Wanted { is_key: false, format, schema: None }.compile(schema, "result")?;
+    let (mut batches, options) =
+        (arrow_input::read(table)?, TableOptions { value: Made::Rest, ..TableOptions::default() });
+    let plan = TablePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
+    plan.first_misfit(&mut batches).map_err(error)
 }
 
 /// Returns the result. Failed rows are logged too, as by `flush`, because a program may not look at it.
-fn report(py: Python<'_>, report: BulkReport) -> PyResult<Bound<'_, PyAny>> {
+fn report(py: Python<'_>, (report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
+    oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
+    source::warn(py, &warnings)?;
     if let Some((row, error)) = report.failed.first() {
         let unseen = Unseen { records: report.failed.len() as u64, error: error.clone() };
         log::now(py, log::Level::Error, &format!("send_table: {unseen} (row {row})"))?;
@@ -222,8 +416,8 @@ fn report(py: Python<'_>, report: BulkReport) -> PyResult<Bound<'_, PyAny>> {
     names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
 }
 
-fn error(error: SendError) -> PyErr {
-    match error {
+pub(crate) fn error(error: impl Into<SendError>) -> PyErr {
+    match error.into() {
         SendError::Client(error) => errors::client(error),
         SendError::Registry(error) => errors::registry(error),
         SendError::Data { row, source } => match arrow_input::exception(source) {

@@ -35,7 +35,7 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     if let Placed::Column(name) = &options.partition {
         whole.push(name);
     }
-    let (keys, values) = (names(&options.key), names(&options.value));
+    let (keys, values) = (options.key.names(), options.value.names());
     let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
     let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
     let exported = names::frames::exported.call(data.py(), arguments)?;
@@ -52,15 +52,6 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     // The plan of the records uses only the schema of the reader, not those of its batches.
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     Ok(Box::new(RecordBatchIterator::new(batches, schema)))
-}
-
-/// Returns the columns that are named for a key or a value.
-fn names(made: &Made) -> &[String] {
-    match made {
-        Made::Column(name) => std::slice::from_ref(name),
-        Made::Object(names) => names,
-        Made::Null | Made::Rest | Made::RestAndKey => &[],
-    }
 }
 
 /// Returns the batches of an object with Arrow's PyCapsule interface.

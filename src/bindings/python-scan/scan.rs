@@ -273,14 +273,9 @@ fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool 
     })
 }
 
-/// Imports a schema from any object with Arrow's PyCapsule interface, including polars' schemas.
+/// Imports the schema of a model, or of any object with Arrow's PyCapsule interface, including polars' schemas.
 fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
-    if !given.hasattr("__arrow_c_schema__")? {
-        let kind = given.get_type().name()?;
-        return Err(PyTypeError::new_err(format!(
-            "schema is {kind}: it must be a pyarrow.Schema, or anything else with __arrow_c_schema__"
-        )));
-    }
+    let given = &strandline_python_names::schemas::for_scan.call(given.py(), (given,))?;
     imported(given.call_method0("__arrow_c_schema__")?.cast::<PyCapsule>()?)
 }
 

@@ -16,10 +16,12 @@ pub type Batches = Box<dyn RecordBatchReader + Send>;
 const TEXT_KEY: &str = "__key_as_text__";
 
 /// The checked arguments of `send_table`.
+#[derive(Clone)]
 pub struct TableSpec {
-    pub(crate) options: TableOptions,
+    /// The use of the columns.
+    pub options: TableOptions,
     /// The format of the value.
-    pub(crate) format: String,
+    pub format: String,
     has_text_key: bool,
     /// The speed of a replay.
     pub pace: Option<Pace>,
@@ -31,7 +33,9 @@ impl TableSpec {
         let refused = |sentence: String| Err(PyValueError::new_err(sentence));
         let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
-            return refused(format!("key_format is {key_format:?}: it must be 'binary' or 'text'"));
+            return refused(format!(
+                "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
+            ));
         }
         if options.key == Made::Null && (keep || key_format == "text") {
             return refused("key_format and keep_key need a key: name its column with key=".to_owned());

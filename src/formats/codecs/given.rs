@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
-use arrow_schema::{DataType, Field, UnionFields};
+use arrow_schema::{DataType, Field, TimeUnit, UnionFields};
 use strandline_columns::encoder::is_uuid;
 use strandline_columns::join::joined;
-use strandline_columns::types::{children, flat, item_of, retyped, with_children};
+use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
 
 use crate::write_cells::{is_nan, is_null};
 
@@ -163,4 +163,37 @@ pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) ->
 /// Returns the merged type by which a column is written. For UUIDs that is text, so that a field of text gets their digits.
 pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType {
     if is_uuid(column) { &DataType::Utf8 } else { all }
+}
+
+/// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted.
+pub fn declaration(columns: &[Field]) -> String {
+    fn fields(all: &mut dyn Iterator<Item = &Field>) -> String {
+        let all: Vec<String> = all.map(|it| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type())))).collect();
+        format!("{{{}}}", all.join(", "))
+    }
+    fn spelled(kind: &DataType) -> String {
+        use DataType::*;
+        let unit = |unit: &TimeUnit| format!("{:?}", unit.to_string().replace('µ', "u"));
+        let (name, arguments) = match &flat(kind) {
+            Boolean => ("bool_".to_owned(), String::new()),
+            Struct(own) => ("struct".to_owned(), fields(&mut own.iter().map(AsRef::as_ref))),
+            List(item) => ("list_".to_owned(), spelled(item.data_type())),
+            Timestamp(own, zone) => ("timestamp".to_owned(), unit(own) + if zone.is_some() { ", \"UTC\"" } else { "" }),
+            Duration(own) => ("duration".to_owned(), unit(own)),
+            Time32(_) | Time64(_) => ("time64".to_owned(), "\"us\"".to_owned()),
+            Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
+                ("decimal128".to_owned(), format!("38, {scale}"))
+            }
+            kind if kind.is_numeric() || matches!(kind, Date32 | Date64) => {
+                (kind.to_string().to_lowercase(), String::new())
+            }
+            kind if kind.is_binary() => ("binary".to_owned(), String::new()),
+            kind => match pair_of(kind) {
+                Some((key, value)) => ("map_".to_owned(), format!("{}, {}", spelled(key), spelled(value))),
+                None => ("string".to_owned(), String::new()),
+            },
+        };
+        format!("pa.{name}({arguments})")
+    }
+    format!("Or declare the types that you mean: schema=pa.schema({})", fields(&mut columns.iter()))
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `avro`, `protobuf`, [`json_schema`] | one format each: its columns (`types`), reading (`plan`), writing (`write`), its next version (`evolve`) |
 //! | `debezium` | changes of a database: the row, the operation and the time |
+//! | [`declared`] | writing objects, rows and JSON under a schema that is known; all other writing infers one |
 //! | [`catalog`] | the schemas, which are requested when the first value with one is read |
 //! | `columns`, [`infer`] | the columns of one schema, and of a topic: those of all its schemas |
 //! | `builder`, `plan`, `cells` | from the values of a record batch to these columns: [`SchemaBuilder`] |
@@ -21,6 +22,7 @@ pub mod catalog;
 mod cells;
 mod columns;
 mod debezium;
+pub mod declared;
 mod decoded;
 pub mod given;
 pub mod infer;

@@ -18,7 +18,7 @@ use arrow_select::take::take;
 use strandline_client::ClientError;
 use strandline_client::producer::Record;
 use strandline_record::Header;
-use strandline_registry::framing::VALUE_HEADER;
+use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::Objects;
 use super::plan::{Recipe, TablePlan, Target, Unpacking, unpacking};
@@ -152,6 +152,9 @@ impl Rows {
             if plan.has_schema_id {
                 // Readers prefer the header, which belongs to the value that the row came from.
                 headers.retain(|header| header.key != VALUE_HEADER);
+            }
+            if plan.has_key_id {
+                headers.retain(|header| header.key != KEY_HEADER);
             }
             let partition = self.partition(&plan.partition, row).unwrap_or_else(|error| {
                 problem = Some(error);

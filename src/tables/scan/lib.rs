@@ -20,6 +20,7 @@
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`ScanParts`]) |
 //! | [`plan`] | the use of each table column in the records ([`TablePlan`]) |
+//! | `plan_schemas` | a declared or an inferred schema for the keys and values of that plan |
 //! | `encode`, `objects` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
 //! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]), also at a [`Pace`] |
 //! | [`error`] | the errors |
@@ -53,6 +54,7 @@ mod parallel;
 mod parts;
 mod paths;
 pub mod plan;
+mod plan_schemas;
 mod problems;
 mod reader;
 mod rows;

@@ -17,7 +17,7 @@ use strandline_json::write::Style;
 pub(super) struct ObjectRecipe {
     /// The indexes of its columns in the table.
     pub(super) columns: Vec<usize>,
-    fields: Vec<FieldRef>,
+    pub(super) fields: Vec<FieldRef>,
     pub(super) format: Format,
     /// The schema of the values, if they have one.
     framing: Option<Framing>,

@@ -21,22 +21,18 @@ use arrow_array::{
     ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
 };
 use arrow_schema::{DataType, Field, FieldRef, Schema};
-use futures_util::future::BoxFuture;
-use strandline_codecs::recast;
+use strandline_codecs::{WritesRows, recast};
 use strandline_columns::encoder::is_uuid;
 use strandline_common::ids::Uuid;
-use strandline_registry::SchemaType;
-use strandline_registry::client::RegistryClient;
 
 use super::SendError;
 use super::objects::ObjectRecipe;
 use super::schema::Column;
-use super::source::SharedSource;
-use super::stored::newest_messages;
-use strandline_codecs::json_schema::{marks, write as json_schema};
-use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given, written_columns};
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
+
+/// The key in the metadata of a column of encoded values if these have the column of timestamps as a field.
+pub const HAS_TIMESTAMP: &str = "strandline.has-timestamp";
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,6 +92,10 @@ pub struct TablePlan {
     pub(super) tombstones: Option<usize>,
     /// Whether each value begins with the id of its schema.
     pub(super) has_schema_id: bool,
+    /// The same for each key.
+    pub(super) has_key_id: bool,
+    /// Whether the keys or the values have a declared schema.
+    pub(super) is_declared: bool,
     /// The column of timestamps if its digits are nowhere else, and whether one of them was cut to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
     /// A column that takes the place of a scanned field in the value, although no option has named it.
@@ -131,6 +131,40 @@ pub(super) enum Unpacking {
     Number(DataType),
 }
 
+impl TableOptions {
+    /// Returns the names of the columns that have a use, other than being a field of the default value.
+    pub fn used(&self) -> HashSet<&String> {
+        let mut used = HashSet::new();
+        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != Made::RestAndKey) {
+            used.extend(made.names());
+        }
+        used.extend(self.timestamp.iter().chain(&self.headers).chain(&self.tombstones));
+        if let Placed::Column(name) = &self.partition {
+            used.insert(name);
+        }
+        used
+    }
+
+    /// Returns the names of the columns of the default value.
+    pub(super) fn rest(&self, schema: &Schema) -> Vec<String> {
+        let used = self.used();
+        let rest =
+            schema.fields().iter().filter(|field| !used.contains(field.name()) && !is_row_numbers(schema, field));
+        rest.map(|field| field.name().clone()).collect()
+    }
+}
+
+impl Made {
+    /// Returns the columns that it names.
+    pub fn names(&self) -> &[String] {
+        match self {
+            Made::Column(name) => std::slice::from_ref(name),
+            Made::Object(names) => names,
+            Made::Null | Made::Rest | Made::RestAndKey => &[],
+        }
+    }
+}
+
 impl TablePlan {
     /// Finds the columns, and checks that their types suit their use.
     ///
@@ -138,21 +172,7 @@ impl TablePlan {
     /// [`SendError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
     pub fn new(schema: &Schema, options: &TableOptions) -> Result<TablePlan, SendError> {
         let columns = Columns::of(schema);
-        let mut used: HashSet<&String> = HashSet::new();
-        for made in [&options.key, &options.value].into_iter().filter(|_| options.value != Made::RestAndKey) {
-            match made {
-                Made::Column(name) => drop(used.insert(name)),
-                Made::Object(names) => used.extend(names),
-                Made::Null | Made::Rest | Made::RestAndKey => {}
-            }
-        }
-        used.extend(options.timestamp.iter().chain(&options.headers).chain(&options.tombstones));
-        if let Placed::Column(name) = &options.partition {
-            used.insert(name);
-        }
-        let rest =
-            schema.fields().iter().filter(|field| !used.contains(field.name()) && !is_row_numbers(schema, field));
-        let rest: Vec<String> = rest.map(|field| field.name().clone()).collect();
+        let rest = options.rest(schema);
         let make = |what: &str, made: &Made| match made {
             Made::Null => Ok(Recipe::Null),
             Made::Column(name) => {
@@ -229,66 +249,8 @@ impl TablePlan {
             only_timestamp: only_timestamp.map(|name| (name, OnceLock::new())),
             headers: headers.transpose()?,
             has_schema_id: false,
-        })
-    }
-
-    /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is made from
-    /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
-    /// `first` has the first rows, which show the columns without values.
-    ///
-    /// # Errors
-    /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
-    pub fn with_schema<'a>(
-        self,
-        kind: SchemaType,
-        (schema, first): (&'a Schema, Option<&'a RecordBatch>),
-        registry: &'a RegistryClient,
-        source: &'a SharedSource,
-    ) -> BoxFuture<'a, Result<TablePlan, SendError>> {
-        Box::pin(async move {
-            let topic = source.topic();
-            let (indexes, alone) = match &self.value {
-                Recipe::Column(index) => (vec![*index], true),
-                Recipe::Object(object) => (object.columns.clone(), false),
-                Recipe::Null | Recipe::Schema(_) => return Ok(self),
-            };
-            let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
-            // A table without rows and without types, such as an empty list, says nothing about a schema.
-            if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
-                return Ok(self);
-            }
-            for (at, name) in names_in_value(&fields).into_iter().enumerate() {
-                // Only JSON allows a point in a name, and a schema that has such a property keeps it.
-                let is_renamed = name != *fields[at].name();
-                if is_renamed
-                    && !(kind == SchemaType::Json
-                        && json_schema::has_property(registry, topic, fields[at].name()).await?)
-                {
-                    fields[at].set_name(name);
-                }
-                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[at])) {
-                    fields[at] = given::with_first_cells(&fields[at], cells);
-                }
-            }
-            let untyped = fields.iter().find_map(marks::warning);
-            let written = written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
-            let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
-            let value = match kind {
-                SchemaType::Avro => {
-                    Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?))
-                }
-                SchemaType::Json => {
-                    let json = json_recipe("value", &columns)?;
-                    let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-                    let framing = json_schema::framing(registry, topic, &fields, alone).await?;
-                    Recipe::Object(Box::new(json.with_schema(framing)))
-                }
-                SchemaType::Protobuf => {
-                    let newest = Box::pin(newest_messages(source.clone()));
-                    Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
-                }
-            };
-            Ok(TablePlan { value, has_schema_id: true, untyped, ..self })
+            has_key_id: false,
+            is_declared: false,
         })
     }
 
@@ -339,7 +301,7 @@ fn names_of_record() -> impl Iterator<Item = &'static str> {
 
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
 /// gets its name back, unless another column of the value has it.
-fn names_in_value(columns: &[Field]) -> Vec<String> {
+pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
     let is_of_record = |name: &&str| names_of_record().any(|own| own == *name);
     let name = |column: &Field| {
         let short = column.name().strip_prefix("value.").filter(is_of_record);
@@ -365,7 +327,7 @@ fn object(columns: &Columns<'_>, what: &str, names: &[String]) -> Result<Recipe,
     Ok(Recipe::Object(Box::new(json_recipe(what, &found)?)))
 }
 
-fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<ObjectRecipe, SendError> {
+pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<ObjectRecipe, SendError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     ObjectRecipe::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
 }

@@ -185,6 +185,10 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                     let record = Record { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
                 }
+                Err(ClientError::Invalid(problem)) if self.plan.is_declared => {
+                    bulk.refuse(number, ClientError::Invalid(format!("row {number}: {problem}").into()));
+                    Ok(true)
+                }
                 Err(error) => {
                     bulk.refuse(number, error);
                     Ok(true)

@@ -34,6 +34,7 @@ mod restore;
 mod restore_topics;
 mod rows;
 mod scan;
+mod schema_file;
 mod serve;
 mod snapshot;
 mod sql;

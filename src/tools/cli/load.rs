@@ -5,15 +5,17 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::{RecordBatch, RecordBatchReader};
+use arrow_array::{RecordBatch, RecordBatchIterator, RecordBatchReader};
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
 use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
-use strandline_columns::encoder::is_uuid;
+use strandline_codecs::declared::Declared;
+use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
 use strandline_config::Scope;
 use strandline_load::csv::Decimal;
@@ -27,6 +29,7 @@ use super::escape::unescape;
 use super::output::{Output, counted};
 use super::pandas_index::with_index;
 use super::parquet;
+use super::schema_file::SchemaFile;
 
 /// How long one step of sending may take.
 const STEP: Duration = Duration::from_secs(1);
@@ -72,12 +75,17 @@ pub(super) struct Load {
     /// For CSV: the line with the column names; 0 if there is none [default: the first with several names]
     #[arg(long, value_name = "LINE")]
     header: Option<u64>,
+    /// For CSV: the number of rows at the end that are no records, such as remarks [default: rows of totals]
+    #[arg(long, value_name = "N")]
+    skip_footer: Option<u64>,
     /// For CSV: columns that are text, also if they look like numbers (may be repeated)
     #[arg(long, value_name = "COLUMN")]
     text: Vec<String>,
     /// Compression of the batches: none, gzip, snappy, lz4, zstd
     #[arg(short = 'z', long, value_name = "CODEC")]
     compression: Option<String>,
+    #[command(flatten)]
+    schema: SchemaFile,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -100,11 +108,13 @@ fn decimal(sign: &str) -> Result<Decimal, String> {
     }
 }
 
-type Batches<'a> = Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>;
+/// The rows of a file, with the use of their columns.
+type Rows<'a> = (Box<dyn RecordBatchReader + 'a>, TableOptions);
+type Declaration = Option<Arc<Declared>>;
 
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let name = self.file.display().to_string();
+        let (name, declared) = (self.file.display().to_string(), self.schema.read()?);
         let fail = |error: String| Failure::Sentence(format!("{name}: {error}"));
         let mut file = open(&self.file)
             .map_err(|error| fail(error.to_string()))
@@ -129,18 +139,23 @@ impl Load {
                     }
                 };
                 let rows: Result<usize, ArrowError> = read().map_err(fail)?.map(|batch| Ok(batch?.num_rows())).sum();
-                self.send_rows(with_index(read().map_err(fail)?, rows.map_err(|error| fail(error.to_string()))?))
+                let rows = rows.map_err(|error| fail(error.to_string()))?;
+                let table = || self.table(with_index(read().map_err(fail)?, rows));
+                declared.as_ref().map(|_| self.check(table()?, &declared)).transpose()?;
+                self.send(table()?, declared)
             }
             Format::Jsonl => {
                 let mut all =
                     lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
                 drop(all);
-                self.send_pairs(Box::new(lines::records(
-                    Utf8::new(file.read()?, self.encoding),
-                    self.key.as_deref(),
-                    self.no_keep_key,
-                )))
+                if declared.is_some() {
+                    let all =
+                        lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                    self.check(self.pairs(Box::new(all), true), &declared)?;
+                }
+                let all = lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                self.send(self.pairs(Box::new(all), declared.is_some()), declared)
             }
             Format::Csv => {
                 let options = CsvOptions {
@@ -150,10 +165,17 @@ impl Load {
                     key: self.key.clone(),
                     drops_key: self.no_keep_key,
                     text: self.text.clone(),
+                    skip_footer: self.skip_footer,
+                    declared: declared.as_ref().map(|it| it.text_and_number_fields()).unwrap_or_default(),
                 };
                 let csv = Csv::look(Utf8::new(file.read()?, self.encoding), &options).map_err(fail)?;
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
-                self.send_pairs(Box::new(csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?))
+                if declared.is_some() {
+                    let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                    self.check(self.pairs(Box::new(records), true), &declared)?;
+                }
+                let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                self.send(self.pairs(Box::new(records), declared.is_some()), declared)
             }
         }
     }
@@ -192,10 +214,10 @@ impl Load {
         }
     }
 
-    /// Sends the rows of a table. The key is sent as text, unless its column has bytes.
-    fn send_rows(&self, reader: Box<dyn RecordBatchReader>) -> Result<(), Failure> {
-        let schema = reader.schema();
-        let Some(key) = &self.key else { return self.send(&schema, Made::Null, Made::Rest, reader) };
+    /// Returns the rows of a table. The key is sent as text, unless its column has bytes.
+    fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
+        let (schema, options) = (reader.schema(), TableOptions { value: Made::Rest, ..TableOptions::default() });
+        let Some(key) = &self.key else { return Ok((reader, options)) };
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
         let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
@@ -203,26 +225,38 @@ impl Load {
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
         let batches = with_key(reader, (index, !self.no_keep_key), field);
-        self.send(&batches.schema(), Made::Column(name), Made::Rest, batches)
+        Ok((Box::new(batches), TableOptions { key: Made::Column(name), ..options }))
     }
 
-    fn send_pairs(&self, batches: Batches<'_>) -> Result<(), Failure> {
-        let key = if self.key.is_some() { Made::Column(files::KEY.to_owned()) } else { Made::Null };
-        self.send(&files::schema(), key, Made::Column(files::VALUE.to_owned()), batches)
-    }
-
-    fn send(
+    /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
+    fn pairs<'a>(
         &self,
-        schema: &Schema,
-        key: Made,
-        value: Made,
-        batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
-    ) -> Result<(), Failure> {
-        let plan = TablePlan::new(schema, &TableOptions { key, value, ..TableOptions::default() })?;
+        batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
+        is_json: bool,
+    ) -> Rows<'a> {
+        let key = if self.key.is_some() { Made::Column(files::KEY.to_owned()) } else { Made::Null };
+        let mut fields: Vec<Field> = files::schema().fields().iter().map(|field| Field::clone(field)).collect();
+        // The name of no field of a schema, so that the column is the value itself.
+        fields[1].set_name("\0");
+        fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
+        let options = TableOptions { key, value: Made::Column("\0".to_owned()), ..TableOptions::default() };
+        (Box::new(RecordBatchIterator::new(batches, Arc::new(Schema::new(fields)))), options)
+    }
+
+    /// Checks that all rows fit the schema.
+    fn check(&self, (mut batches, options): Rows<'_>, declared: &Declaration) -> Result<(), Failure> {
+        let plan = TablePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
+        let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
+        Err(Failure::Sentence(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
+    }
+
+    fn send(&self, (batches, options): Rows<'_>, declared: Declaration) -> Result<(), Failure> {
+        let plan = TablePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(Scope::Producer, &own)?;
         connect::run_outside(|connector: Connector| {
             let runtime = connector.runtime.clone();
+            runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
             let mut sender = TableSender::new(plan, batches, Bulk::new(&producer, &topic.name)?)?;

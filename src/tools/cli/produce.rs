@@ -18,6 +18,7 @@ use std::time::Duration;
 use clap::Args;
 use strandline_client::Connector;
 use strandline_client::producer::{Delivery, NotSent, Producer, Record};
+use strandline_codecs::declared::{Datum, Declared, Fit};
 use strandline_config::Scope;
 use strandline_load::text::without_mark;
 use strandline_record::Header;
@@ -26,6 +27,7 @@ use tokio::sync::mpsc;
 use super::Failure;
 use super::connect::{self, Connect};
 use super::escape::unescape;
+use super::schema_file::SchemaFile;
 
 /// The number of bytes to read at once.
 const BLOCK: usize = 256 << 10;
@@ -79,6 +81,8 @@ pub(super) struct Produce {
     /// Send an empty value as null: a tombstone
     #[arg(short = 'Z', long)]
     null: bool,
+    #[command(flatten)]
+    schema: SchemaFile,
 }
 
 impl Produce {
@@ -108,7 +112,9 @@ impl Produce {
             .iter()
             .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
             .collect();
+        let declared = self.schema.read()?;
         connect::run(async |connector: Connector| {
+            self.schema.register(declared.as_deref(), &topic, (&self.connect, &connector)).await?;
             let producer = Producer::new(connector, &values)?;
             let mut sending = Sending {
                 producer: &producer,
@@ -123,6 +129,7 @@ impl Produce {
                 lines: lines.then(Lines::default),
                 key_delimiter: key_delimiter.as_deref(),
                 null: self.null,
+                declared: declared.as_deref(),
                 waiting: VecDeque::new(),
                 written: 0,
             };
@@ -184,6 +191,8 @@ struct Sending<'a> {
     lines: Option<Lines>,
     key_delimiter: Option<&'a [u8]>,
     null: bool,
+    /// The schema of the values, which are then read as JSON.
+    declared: Option<&'a Declared>,
     /// Records whose result is not known yet, in the order of the input.
     waiting: VecDeque<Delivery>,
     written: u64,
@@ -261,11 +270,7 @@ impl Sending<'_> {
             Some(lines) => match lines.record(bytes) {
                 Ok(Some(line)) => line,
                 Ok(None) => return Ok(()),
-                Err(reason) => {
-                    let at = self.written + self.waiting.len() as u64 + 1;
-                    self.settle().await?;
-                    return Err(Failure::Sentence(format!("record {at} was not sent: {reason}")));
-                }
+                Err(reason) => return self.refuse(reason.to_owned()).await,
             },
         };
         let mut record = Record { value: Some(bytes), ..self.template };
@@ -278,6 +283,15 @@ impl Sending<'_> {
         if self.null && record.value == Some(&[]) {
             record.value = None;
         }
+        let mut encoded = Vec::new();
+        if let Some((declared, value)) = self.declared.zip(record.value) {
+            encoded.extend_from_slice(declared.prefix());
+            let json = str::from_utf8(value).map_err(|_| "it is not UTF-8".to_owned());
+            if let Err(problem) = json.and_then(|json| declared.write(Datum::Json(json), Fit::Exact, &mut encoded)) {
+                return self.refuse(problem).await;
+            }
+            record.value = Some(&encoded);
+        }
         let sent = match self.producer.try_send(&record) {
             Ok(delivery) => Ok(delivery),
             Err(NotSent::WouldBlock) => self.producer.send_async(&record).await,
@@ -285,14 +299,16 @@ impl Sending<'_> {
         };
         match sent {
             Ok(delivery) => self.waiting.push_back(delivery),
-            Err(error) => {
-                let at = self.written + self.waiting.len() as u64 + 1;
-                // The earlier records are not affected.
-                self.settle().await?;
-                return Err(Failure::Sentence(format!("record {at} was not sent: {error}")));
-            }
+            Err(error) => return self.refuse(error.to_string()).await,
         }
         Ok(())
+    }
+
+    /// Fails with the reason why the next record is not sent. The earlier records are not affected.
+    async fn refuse(&mut self, reason: String) -> Result<(), Failure> {
+        let at = self.written + self.waiting.len() as u64 + 1;
+        self.settle().await?;
+        Err(Failure::Sentence(format!("record {at} was not sent: {reason}")))
     }
 
     /// Checks the results of the oldest records.

@@ -1,7 +1,6 @@
 //! Compiles an Avro schema for the columns of a frame: how each is written, or what the schema lacks for it.
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
 
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit, UnionFields};
 use serde_json::Value;
@@ -104,7 +103,7 @@ impl<'a> Compiler<'a> {
             (_, Some(Logical::Decimal { .. }), _) => return Err(misfit()),
             _ if column.is_decimal() && !self.converts_decimals => return Err(misfit()),
             (_, Some(own @ (Logical::Timestamp(..) | Logical::Date)), _) if column.is_integer() => {
-                Write::SinceEpoch(own.column(), OnceLock::new())
+                Write::SinceEpoch(own.column())
             }
             (Kind::Int | Kind::Long, ..) if self.has_fractions => return Err(misfit()),
             (Kind::Int | Kind::Long, ..) if column.is_integer() || may_be_whole(&column) && logical.is_none() => {

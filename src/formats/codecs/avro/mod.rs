@@ -4,13 +4,13 @@
 //! writer's fields without a column are skipped.
 
 mod compile;
-mod defaults;
+pub(crate) mod defaults;
 mod evolve;
 pub(crate) mod plan;
 pub(crate) mod recipe;
 mod text;
 pub(crate) mod types;
-mod write;
+pub(crate) mod write;
 
 use arrow_buffer::i256;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};

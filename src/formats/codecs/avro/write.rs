@@ -1,7 +1,5 @@
 //! Writes the cells of a frame as Avro.
 
-use std::sync::OnceLock;
-
 use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
 use arrow_schema::DataType;
@@ -25,8 +23,8 @@ pub(crate) enum Write {
         is_long: bool,
         units: (i128, i128),
     },
-    /// An integer for a field of timestamps or dates, with its type and the first number that looks like another unit.
-    SinceEpoch(DataType, OnceLock<i128>),
+    /// An integer for a field of timestamps or dates, with its type. It must not look like a time in another unit.
+    SinceEpoch(DataType),
     Float,
     Double,
     /// With whether the column has bytes, which must be UTF-8.
@@ -72,7 +70,6 @@ impl Write {
     pub(crate) fn warnings(&self, field: &str) -> Vec<String> {
         let inner = |write: &Write| write.warnings(field);
         match self {
-            Write::SinceEpoch(kind, odd) => Vec::from_iter(odd.get().and_then(|it| mistaken_unit(*it, kind, field))),
             Write::Text(own, _) => Vec::from_iter(text_warning(own, field)),
             Write::Record(all) => all.iter().flatten().flat_map(|(name, _, write)| write.warnings(name)).collect(),
             Write::Union(_, all) | Write::Branches(_, all) => all.iter().flat_map(|(_, it)| inner(it)).collect(),
@@ -163,12 +160,12 @@ impl Write {
                 }
                 long(out, if *is_long { within(number, "long")? } else { within::<i32>(number, "int")?.into() });
             }
-            Write::SinceEpoch(kind, odd) => {
-                Write::Integer { is_long: *kind != DataType::Date32, units: (1, 1) }.value(column, row, out)?;
+            Write::SinceEpoch(kind) => {
                 let number = integer(column, row)?;
-                if odd.get().is_none() && mistaken_unit(number, kind, "").is_some() {
-                    odd.get_or_init(|| number);
+                if let Some(problem) = mistaken_unit(number, kind, "value") {
+                    return Err(format!("it is {number}: the {problem}"));
                 }
+                Write::Integer { is_long: *kind != DataType::Date32, units: (1, 1) }.value(column, row, out)?;
             }
             Write::Float => out.extend(float(column, row)?.to_le_bytes()),
             Write::Double => out.extend(double(column, row)?.to_le_bytes()),
@@ -234,7 +231,7 @@ pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.
-fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> Written {
+pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> Written {
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
     let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
     let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);

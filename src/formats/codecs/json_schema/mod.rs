@@ -85,7 +85,7 @@ pub(crate) fn exact_name(kind: &DataType) -> Option<String> {
     exact_types().find(|(_, known)| *known == kind).map(|(name, _)| name)
 }
 
-fn exact_type(name: &str) -> Option<DataType> {
+pub(crate) fn exact_type(name: &str) -> Option<DataType> {
     let Some(numbers) = name.strip_prefix("decimal(") else {
         return exact_types().find(|(known, _)| known == name).map(|(_, kind)| kind);
     };

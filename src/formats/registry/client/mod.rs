@@ -268,14 +268,22 @@ impl RegistryClient {
         if let Some(id) = self.registered.lock().get(&key) {
             return Ok(*id);
         }
-        let mut body = json!({"schema": schema.text, "schemaType": schema.kind.name(), "references": []});
-        body.as_object_mut().into_iter().for_each(|body| schema.describe(body));
         let path = format!("/subjects/{}/versions", percent::encode(subject));
-        let answer = self.send("POST", &path, Some(body.to_string())).await?;
+        let answer = self.send("POST", &path, Some(body(schema))).await?;
         let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| RegistryError::Unreachable("the registered schema has no id".to_owned()))?;
         self.registered.lock().insert(key, id);
         Ok(id)
+    }
+
+    /// Returns the id and the version that a schema has in a subject.
+    ///
+    /// # Errors
+    /// [`RegistryError`], for example if the subject lacks the schema.
+    pub async fn look_up(&self, subject: &str, schema: &Definition) -> Result<(i32, i32)> {
+        let answer = self.send("POST", &format!("/subjects/{}", percent::encode(subject)), Some(body(schema))).await?;
+        let number = |key: &str| answer[key].as_i64().and_then(|number| i32::try_from(number).ok());
+        number("id").zip(number("version")).ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))
     }
 
     /// Parses the schema of a response with those that it refers to, which are requested.
@@ -313,6 +321,13 @@ impl RegistryClient {
         let parsed = Parsed::read(definition.kind, &definition.text, &found).map_err(unusable)?;
         Ok(Latest { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
+}
+
+/// Returns the body of a request with a schema.
+fn body(schema: &Definition) -> String {
+    let mut body = json!({"schema": schema.text, "schemaType": schema.kind.name(), "references": []});
+    body.as_object_mut().into_iter().for_each(|body| schema.describe(body));
+    body.to_string()
 }
 
 /// Returns the references of a schema as they are put on the stack. They are in the context of its subject.

@@ -91,16 +91,20 @@ pub enum SubjectNames {
 
 impl SubjectNames {
     /// Reads the name of a strategy, also as the name of a Java class.
-    fn parse(text: &str) -> Result<SubjectNames, SetupError> {
+    fn parse(key: &str, text: &str) -> Result<SubjectNames, SetupError> {
         match text.rsplit('.').next().unwrap_or_default() {
             "TopicNameStrategy" => Ok(SubjectNames::Topic),
             "RecordNameStrategy" => Ok(SubjectNames::Record),
             "TopicRecordNameStrategy" => Ok(SubjectNames::TopicRecord),
             _ => Err(SetupError(format!(
-                "value.subject.name.strategy is {text}: it must be TopicNameStrategy, RecordNameStrategy or \
-                 TopicRecordNameStrategy"
+                "{key} is {text}: it must be TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy"
             ))),
         }
+    }
+
+    /// Returns the subject for keys of a topic with a record of this name.
+    pub fn key_subject(self, topic: &str, record: &str) -> String {
+        if let SubjectNames::Topic = self { format!("{topic}-key") } else { self.subject(topic, record) }
     }
 
     /// Returns the subject for values of a topic with a record of this name.
@@ -124,6 +128,8 @@ pub struct Settings {
     pub tls: Option<TlsClient>,
     /// The subjects of written values.
     pub subjects: SubjectNames,
+    /// The subjects of written keys.
+    pub key_subjects: SubjectNames,
     /// Whether new schemas of written values are registered.
     pub registers: bool,
     /// The tokens for requests, if an OAuth server issues them.
@@ -217,10 +223,23 @@ impl Settings {
                 Some(Arc::new(Tokens::new(Arc::new(issuer))))
             }
         };
-        let subjects = keys.get("value.subject.name.strategy").map(|name| SubjectNames::parse(name)).transpose()?;
+        let strategy = |key| keys.get(key).map_or(Ok(SubjectNames::default()), |name| SubjectNames::parse(key, name));
+        let (subjects, key_subjects) =
+            (strategy("value.subject.name.strategy")?, strategy("key.subject.name.strategy")?);
         let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
-        let subjects = subjects.unwrap_or_default();
-        Ok(Some(Settings { urls, headers, tls, subjects, registers, tokens, proxy, timeout, retries, notices }))
+        Ok(Some(Settings {
+            urls,
+            headers,
+            tls,
+            subjects,
+            key_subjects,
+            registers,
+            tokens,
+            proxy,
+            timeout,
+            retries,
+            notices,
+        }))
     }
 }
 

@@ -1,0 +1,206 @@
+"""The types of a pydantic model, a dataclass or a schema of Arrow, in one form that needs neither library."""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime as dt
+import enum
+import math
+import types
+from collections import abc
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from uuid import UUID
+
+if TYPE_CHECKING:
+    import pyarrow
+
+# The default of a field that each value must have.
+REQUIRED = object()
+# The digits of a `Decimal` whose annotation does not name them.
+_DIGITS, _PLACES = 38, 9
+_LISTS = (list, set, frozenset, abc.Sequence, abc.Set)
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A type. `word` is the name of Arrow's function for it, or "union"."""
+
+    word: str
+    # Its unit and zone, or its precision and scale.
+    arguments: tuple[Any, ...] = ()
+    # The fields of a struct, the items of a list, the keys and values of a map, or the branches of a union.
+    parts: tuple[Kind, ...] = ()
+    # The name of a struct's record or message.
+    title: str = ""
+    is_nullable: bool = False
+    # These two belong to a field.
+    name: str = ""
+    default: object = REQUIRED
+
+
+_PLAIN = {
+    bool: Kind("bool_"),
+    int: Kind("int64"),
+    float: Kind("float64"),
+    str: Kind("string"),
+    bytes: Kind("binary"),
+    UUID: Kind("uuid"),
+    dt.datetime: Kind("timestamp", ("us", "UTC")),
+    dt.date: Kind("date32"),
+    dt.time: Kind("time64", ("us",)),
+    dt.timedelta: Kind("duration", ("us",)),
+}
+# pydantic's annotations that are no subclasses of their types.
+_OF_PYDANTIC = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
+
+
+def is_model(schema: object) -> bool:
+    """Return whether a schema is the class of a pydantic model or of a dataclass."""
+    return isinstance(schema, type) and (hasattr(schema, "model_fields") or dataclasses.is_dataclass(schema))
+
+
+def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tuple[type, ...] = ()) -> Kind:
+    """Return the type of the field at `path`. `notes` are its constraints, and `around` the models that contain it."""
+    origin, arguments = get_origin(hint), get_args(hint)
+
+    def inner(part: Any) -> Kind:
+        return of_annotation(part, path, notes, around)
+
+    if origin is Annotated:
+        more = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
+        return of_annotation(arguments[0], path, (*notes, *more), around)
+    if origin in (Union, types.UnionType):
+        return _union([inner(it) for it in arguments if it is not type(None)], type(None) in arguments)
+    if origin is Literal or (isinstance(hint, enum.EnumMeta)):
+        values = [getattr(it, "value", it) for it in (arguments if origin is Literal else hint)]
+        return _union([inner(type(it)) for it in values if it is not None], None in values)
+    if arguments and (origin in _LISTS or (origin is tuple and arguments[1:] == (...,))):
+        return Kind("list_", parts=(inner(arguments[0]),))
+    if arguments and origin in (dict, abc.Mapping):
+        return Kind("map_", parts=(inner(arguments[0]), inner(arguments[1])))
+    if hasattr(hint, "__supertype__"):
+        return inner(hint.__supertype__)
+    if hint is Decimal:
+        names = ("max_digits", "decimal_places")
+        found = {name: number for it in notes for name in names if (number := getattr(it, name, None)) is not None}
+        digits, places = found.get("max_digits") or _DIGITS, found.get("decimal_places")
+        return Kind("decimal128", (_DIGITS, _PLACES) if places is None else (digits, places))
+    if is_model(hint) and hint not in around:
+        fields = [_field(*it, path, (*around, hint)) for it in _fields(hint)]
+        title = "".join(it if it.isascii() and it.isalnum() else "_" for it in hint.__name__)
+        return Kind("struct", parts=tuple(fields), title=title)
+    if getattr(hint, "__module__", "").startswith("pydantic"):
+        hint = _OF_PYDANTIC.get(getattr(hint, "__name__", ""), hint)
+    for base, kind in _PLAIN.items():
+        if origin is None and isinstance(hint, type) and issubclass(hint, base):
+            return kind
+    problem = "contains itself" if hint in around else "has no type of a schema"
+    where = f"field {path} is" if path else "the schema is"
+    raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
+
+
+def _union(branches: list[Kind], is_nullable: bool) -> Kind:
+    flat = [part for it in branches for part in (it.parts if it.word == "union" else [it])]
+    is_nullable = is_nullable or any(it.is_nullable for it in branches)
+    own: list[Kind] = []
+    for kind in (replace(it, is_nullable=False) for it in flat):
+        own += [] if kind in own else [kind]
+    if {it.word for it in own} == {"int64", "float64"}:
+        own = [_PLAIN[float]]
+    return replace(own[0] if len(own) == 1 else Kind("union", parts=tuple(own)), is_nullable=is_nullable)
+
+
+def _fields(model: Any) -> list[tuple[str, Any, tuple[Any, ...], object]]:
+    """Return the name, the annotation, the constraints and the default of each field."""
+
+    def default(field: Any) -> object:
+        return field.default_factory() if field.default_factory in (list, dict) else field.default
+
+    if hasattr(model, "model_fields"):
+        return [(name, it.annotation, tuple(it.metadata), default(it)) for name, it in model.model_fields.items()]
+    try:
+        hints = get_type_hints(model, include_extras=True)
+    except NameError as error:
+        raise TypeError(f"an annotation of {model.__name__} names a type that its module lacks: {error}") from error
+    return [(it.name, hints[it.name], (), default(it)) for it in dataclasses.fields(model)]
+
+
+def _field(name: str, hint: Any, notes: tuple[Any, ...], default: Any, path: str, around: tuple[type, ...]) -> Kind:
+    """Return a field. It keeps a default that JSON has, and one that may be null has null if it has no other."""
+    kind = of_annotation(hint, f"{path}.{name}".lstrip("."), notes, around)
+    default = default.value if isinstance(default, enum.Enum) else default
+    is_number = type(default) in (int, float) and math.isfinite(default) and kind.word != "decimal128"
+    is_empty = type(default) in (list, dict) and not default
+    if is_number or is_empty or (type(default) in (bool, str) and kind.word in ("bool_", "string")):
+        return replace(kind, name=name, default=default)
+    has_none = default is None or default is dataclasses.MISSING or type(default).__name__ == "PydanticUndefinedType"
+    return replace(kind, name=name, default=None if kind.is_nullable and has_none else REQUIRED)
+
+
+def of_arrow(kind: Any, title: str) -> Kind:
+    """Return a type of Arrow. `title` is the name for its struct."""
+    import pyarrow as pa
+
+    def part(field: Any, name: str = "") -> Kind:
+        own = of_arrow(field.type, f"{title}_{field.name}")
+        return replace(own, name=name, is_nullable=field.nullable, default=None if field.nullable else REQUIRED)
+
+    if getattr(kind, "extension_name", None) == "arrow.uuid":
+        return Kind("uuid")
+    if pa.types.is_dictionary(kind):
+        return of_arrow(kind.value_type, title)
+    if pa.types.is_struct(kind):
+        return Kind("struct", parts=tuple(part(it, it.name) for it in kind), title=title)
+    if pa.types.is_map(kind):
+        return Kind("map_", parts=(part(kind.key_field), part(kind.item_field)))
+    if hasattr(kind, "value_field"):
+        return Kind("list_", parts=(part(kind.value_field),))
+    if pa.types.is_decimal(kind) and 0 <= kind.scale <= kind.precision <= _DIGITS:
+        return Kind("decimal128", (kind.precision, kind.scale))
+    word = str(kind).removeprefix("large_").removeprefix("fixed_size_").partition("[")[0].removesuffix("_view")
+    if word in ("timestamp", "time32", "time64", "duration"):
+        unit = "ms" if kind.unit == "s" else kind.unit
+        return Kind(word, (unit, kind.tz) if word == "timestamp" else (unit,))
+    word = {"bool": "bool_", "halffloat": "float32", "float": "float32", "double": "float64", "date64": "date32"}.get(
+        word, word
+    )
+    if pa.types.is_integer(kind) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
+        return Kind(word)
+    raise TypeError(f"the schema has the type {kind} in {title}, which cannot be declared: use another one")
+
+
+def to_arrow(kind: Kind) -> pyarrow.DataType:
+    """Return the type of the column that reads a type. Any field may be null, because a record may lack it."""
+    import pyarrow as pa
+
+    if kind.word in ("uuid", "union"):
+        return pa.string()
+    if kind.word == "struct":
+        return pa.struct([(it.name, to_arrow(it)) for it in kind.parts])
+    return getattr(pa, kind.word)(*kind.arguments, *map(to_arrow, kind.parts))
+
+
+def spelled(kind: Kind) -> str:
+    """Return the code for the type in pyarrow; the outermost struct as a dict."""
+
+    def inner(part: Kind) -> str:
+        return f"pa.struct({spelled(part)})" if part.word == "struct" else spelled(part)
+
+    if kind.word == "struct":
+        return "{" + ", ".join(f"{it.name!r}: {inner(it)}" for it in kind.parts) + "}"
+    return f"pa.{kind.word}({', '.join([*map(repr, kind.arguments), *map(inner, kind.parts)])})"
+
+
+def of_value(value: object, depth: int = 0) -> Kind:
+    """Return a type for a value, to suggest it in an error. What has none is text."""
+    if isinstance(value, abc.Mapping) and depth < 10:
+        return Kind(
+            "struct", parts=tuple(replace(of_value(it, depth + 1), name=str(name)) for name, it in value.items())
+        )
+    if isinstance(value, list | tuple) and depth < 10:
+        return Kind("list_", parts=(of_value(next(iter(value), ""), depth + 1),))
+    if isinstance(value, Decimal):
+        return Kind("decimal128", (_DIGITS, _PLACES))
+    return next((kind for base, kind in _PLAIN.items() if isinstance(value, base)), _PLAIN[str])

@@ -1,0 +1,168 @@
+"""Writes the types of a model or of Arrow as a schema in Avro, Protobuf or JSON Schema."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from strandline._schemas.kinds import REQUIRED, Kind
+
+_UNITS = {"ms": "millis", "us": "micros", "ns": "nanos"}
+_SHORT = ("int8", "int16", "int32", "uint8", "uint16")
+_AVRO: dict[str, Any] = dict.fromkeys(_SHORT, "int") | dict.fromkeys(("int64", "uint32", "uint64"), "long")
+_AVRO |= {"bool_": "boolean", "float32": "float", "float64": "double", "string": "string", "binary": "bytes"}
+_AVRO |= {
+    word: {"type": base, "logicalType": logical}
+    for word, base, logical in [
+        ("uuid", "string", "uuid"),
+        ("date32", "int", "date"),
+        ("time32", "int", "time-millis"),
+        ("time64", "long", "time-micros"),
+    ]
+}
+_PROTOBUF = dict.fromkeys(_SHORT, "int32") | {it: it for it in ("int64", "uint32", "uint64", "string")}
+_PROTOBUF |= {"bool_": "bool", "float32": "float", "float64": "double", "binary": "bytes", "uuid": "string"}
+_PROTOBUF |= {"timestamp": "google.protobuf.Timestamp", "duration": "google.protobuf.Duration"}
+# The keyword with a type that JSON lacks; `src/formats/codecs/json_schema/mod.rs` reads it.
+_EXACT = "strandline.type"
+
+
+def _lacks(language: str, field: str, what: str) -> ValueError:
+    return ValueError(f"field {field or 'value'} has {what}, which {language} lacks: declare another type for it")
+
+
+def _checked(name: str, language: str) -> str:
+    if not re.fullmatch(r"[A-Za-z_]\w*", name, re.ASCII):
+        rule = "has letters without accents, digits and underscores, and does not begin with a digit"
+        raise ValueError(f"the schema has the name {name!r}: a name in {language} {rule}")
+    return name
+
+
+def _time(kind: Kind) -> str:
+    """Return the name that Avro has for a timestamp, and the same for a time or a duration."""
+    is_local = kind.word == "timestamp" and kind.arguments[1] is None
+    return f"{'local-' * is_local}{kind.word.rstrip('2346')}-{_UNITS[kind.arguments[0]]}"
+
+
+def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
+    """Return a type in Avro. `defined` has the name and the fields of each record so far."""
+    field = kind.name or field
+    parts = kind.parts
+    own: Any
+    if kind.word == "union":
+        own = [avro(it, defined, field) for it in parts]
+    elif kind.word == "struct":
+        own = _record(kind, defined)
+    elif kind.word == "list_":
+        own = {"type": "array", "items": avro(parts[0], defined, field)}
+    elif kind.word == "map_":
+        own = {"type": "map", "values": avro(parts[1], defined, field)}
+    elif kind.word == "timestamp":
+        own = {"type": "long", "logicalType": _time(kind)}
+    elif kind.word == "decimal128":
+        own = {"type": "bytes", "logicalType": "decimal", "precision": kind.arguments[0], "scale": kind.arguments[1]}
+    elif (own := _AVRO.get(kind.word)) is None:
+        raise _lacks("Avro", field, "durations")
+    if not kind.is_nullable:
+        return own
+    # The default of a union must be of its first branch.
+    branches = own if kind.word == "union" else [own]
+    return ["null", *branches] if kind.default is None or kind.default is REQUIRED else [*branches, "null"]
+
+
+def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
+    name, is_new = _name(kind, defined, "Avro")
+    if not is_new:
+        return name
+    fields = [
+        {"name": _checked(it.name, "Avro"), "type": avro(it, defined)}
+        | ({} if it.default is REQUIRED else {"default": it.default})
+        for it in kind.parts
+    ]
+    return {"type": "record", "name": name, "fields": fields}
+
+
+def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str, bool]:
+    """Return a name for a struct that no other one has, and whether it must still be defined."""
+    name, fields = kind.title, repr(kind.parts)
+    while any(known == name and theirs != fields for known, theirs in defined):
+        name += "_"
+    is_new = (name, fields) not in defined
+    defined.add((_checked(name, language), fields))
+    return name, is_new
+
+
+def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
+    """Return a file whose first message has this type, and the defaults of its fields. They are numbered in order."""
+    if root.word != "struct":
+        raise ValueError("a schema in Protobuf must have fields: declare a model, or a schema of Arrow")
+    defined: set[tuple[str, str]] = set()
+    messages: dict[str, str] = {}
+    defaults: dict[str, object] = {}
+
+    def single(kind: Kind, field: str) -> str:
+        if kind.word == "struct":
+            name, is_new = _name(kind, defined, "Protobuf")
+            if is_new:
+                messages[name] = ""
+                lines = [
+                    f"  {typed(it)} {_checked(it.name, 'Protobuf')} = {at};\n" for at, it in enumerate(kind.parts, 1)
+                ]
+                messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
+                defaults.update({f"{name}.{it.name}": it.default for it in kind.parts if it.default is not REQUIRED})
+            return name
+        if kind.word not in _PROTOBUF:
+            names = {"list_": "a list in a list or map", "map_": "a map in a list or map", "union": "several types"}
+            raise _lacks("Protobuf", field, names.get(kind.word, f"the type {kind.word}"))
+        return _PROTOBUF[kind.word]
+
+    def typed(field: Kind) -> str:
+        if field.word == "list_":
+            return f"repeated {single(field.parts[0], field.name)}"
+        if field.word == "map_":
+            return f"map<{single(field.parts[0], field.name)}, {single(field.parts[1], field.name)}>"
+        return "optional " * field.is_nullable + single(field, field.name)
+
+    single(root, "")
+    body = "".join(messages.values())
+    imports = [it for it in ("Duration", "Timestamp") if f"google.protobuf.{it}" in body]
+    lines = ['syntax = "proto3";', *(f'import "google/protobuf/{it.lower()}.proto";' for it in imports)]
+    return "\n".join([*lines, body]), defaults
+
+
+def json_schema(root: Kind) -> dict[str, Any]:
+    """Return a type as a JSON Schema, whose objects allow no other properties."""
+    return {"$schema": "http://json-schema.org/draft-07/schema#", **_described(root)}
+
+
+def _described(kind: Kind) -> dict[str, Any]:
+    word, parts = kind.word, kind.parts
+    own: dict[str, Any] = {"type": {"bool_": "boolean", "float32": "number", "float64": "number"}.get(word, "string")}
+    if word == "union":
+        return {"anyOf": [*map(_described, parts), *[{"type": "null"}] * kind.is_nullable]}
+    if word == "struct":
+        properties = {
+            it.name: _described(it) | ({} if it.default is REQUIRED else {"default": it.default}) for it in parts
+        }
+        own = {"title": kind.title, "type": "object", "properties": properties, "additionalProperties": False}
+        own |= {"required": names} if (names := [it.name for it in parts if it.default is REQUIRED]) else {}
+    elif word == "list_":
+        own = {"type": "array", "items": _described(parts[0])}
+    elif word == "map_":
+        own = {"type": "object", "additionalProperties": _described(parts[1]), _EXACT: "map"}
+    elif word == "uint64":
+        own = {"type": "integer", _EXACT: word}
+    elif found := re.fullmatch(r"(u?)int(\d+)", word):
+        count = 2 ** int(found[2])
+        least = 0 if found[1] else -count // 2
+        own = {"type": "integer", "minimum": least, "maximum": least + count - 1}
+    elif word == "decimal128":
+        own = {"type": "number", _EXACT: "decimal({},{})".format(*kind.arguments)}
+    elif kind.arguments:
+        # A scan has no durations in milliseconds.
+        own[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
+        own |= {"format": "date-time"} if own[_EXACT].startswith("timestamp") else {}
+    else:
+        own |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
+        own |= {"format": "uuid"} if word == "uuid" else {}
+    return own | {"type": [own["type"], "null"]} if kind.is_nullable else own

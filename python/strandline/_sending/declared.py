@@ -1,0 +1,137 @@
+"""Prepares objects and rows for the writer of a known schema, `src/bindings/python-records/objects.rs`."""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime as dt
+import struct
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+from strandline._schemas import kinds
+from strandline._sending.reduction import MISSING, plain
+
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+
+
+def _nanos(duration: dt.timedelta, finer: object = None) -> int:
+    micros = (duration.days * 86_400 + duration.seconds) * 10**6 + duration.microseconds
+    return micros * 1000 + int(getattr(finer, "nanosecond", 0))
+
+
+def _fields_of(value: Any) -> dict[str, Any] | None:
+    """Return the fields of a model or a dataclass."""
+    kind = type(value)
+    if hasattr(kind, "__pydantic_fields__") or hasattr(kind, "model_fields"):
+        return {name: getattr(value, name) for name in kind.model_fields} | (value.model_extra or {})
+    if dataclasses.is_dataclass(kind):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    return None
+
+
+def reduced(value: Any) -> tuple[str, str, Any]:
+    """Return the form of an object, a text that goes with that form, and a simpler value. Times are in nanoseconds."""
+    kind = type(value)
+    match value:
+        case _ if kind.__name__ in MISSING:
+            return "value", "", None
+        case dt.datetime():
+            parts = (value.year, value.month, value.day, value.hour, value.minute, value.second, value.microsecond)
+            since = dt.datetime(*parts, dt.timezone.utc) - _EPOCH - (value.utcoffset() or dt.timedelta())
+            return "timestamp", "" if value.tzinfo is None else "UTC", _nanos(since, value)
+        case dt.date():
+            return "date", "", _nanos(value - _EPOCH.date())
+        case dt.time() if value.tzinfo is None:
+            return "time", "", _nanos(dt.datetime.combine(_EPOCH, value, dt.timezone.utc) - _EPOCH)
+        case Decimal() if value.is_finite():
+            return "digits", str(value), None
+        case UUID():
+            return "uuid", "", value.bytes
+        case int() if kind is int:
+            return ("integer", "", value) if abs(value) < 2**126 else ("digits", str(value), None)
+        case _ if hasattr(kind, "SerializeToString"):
+            return "message", value.DESCRIPTOR.full_name, value.SerializeToString()
+        case _ if (fields := _fields_of(value)) is not None:
+            return "record", kind.__name__, fields
+        case _ if kind.__name__ == "datetime64" and value.dtype == "M8[ns]" and value.item() is not None:
+            return "timestamp", "", value.item()
+    try:
+        form, simple = plain(value)
+    except TypeError:
+        form, simple = "other", None
+    if form == "floats":
+        return "value", "", [it for (it,) in struct.iter_unpack("<f", simple)]
+    if form in ("value", "nanoseconds"):
+        return "value" if form == "value" else "duration", "", simple
+    return "other", f"{value!r}", None
+
+
+def split(
+    rows: Sequence[Any],
+    used: list[str],
+    value: tuple[list[str], bool],
+    others: tuple[list[str], list[str]],
+    is_declared: bool,
+) -> tuple[list[Any], list[dict[str, Any]]] | None:
+    """Return the value of each row, and its cells in the columns that are `used` for other parts of the record.
+
+    `value` has the columns that are named for the value, and whether the only one is the value itself. If it names
+    none, the value has all fields but the first list of `others`, of which it keeps the second. Without a declared
+    schema, the result is `None` for rows that inference must look at.
+    """
+    (named, is_alone), left_out = value, {*others[0]} - {*others[1]}
+    if not is_declared and not (rows and all(type(row) is dict for row in rows)):
+        return None
+    if any(row is None for row in rows):
+        raise TypeError("a row is None: it must be a dict, a model or a dataclass")
+    if not used and not named:
+        return [*rows], []
+    cells = [row if type(row) is dict else _cells(row) for row in rows]
+    if missing := [name for name in (*used, *named) if rows and not any(name in row for row in cells)]:
+        if not is_declared:
+            return None
+        raise ValueError(f"there is no column {missing[0]!r}: the first row has {', '.join(map(str, cells[0]))}")
+    if is_alone and named[0] not in others[1]:
+        values = [row.get(named[0]) for row in cells]
+    elif named:
+        values = [{name: row[name] for name in named if name in row} for row in cells]
+    else:
+        values = (
+            [{name: it for name, it in row.items() if name not in left_out} for row in cells] if left_out else [*rows]
+        )
+    # Inference refuses a table without columns for the value.
+    if not is_declared and not any(values):
+        return None
+    return values, [{name: row.get(name) for name in used} for row in cells]
+
+
+def _cells(row: Any) -> Mapping[Any, Any]:
+    if hasattr(row, "SerializeToString"):
+        return {
+            it.name: getattr(row, it.name)
+            for it in row.DESCRIPTOR.fields
+            if not it.has_presence or row.HasField(it.name)
+        }
+    if (fields := row if isinstance(row, Mapping) else _fields_of(row)) is None:
+        raise TypeError(f"a row is {type(row).__name__}: it must be a dict, a model or a dataclass")
+    return fields
+
+
+def suggestion(value: object, argument: str = "schema") -> str:
+    """Return the argument that declares the types of a value, to be pasted."""
+    if kinds.is_model(type(value)) or hasattr(value, "SerializeToString"):
+        return f"{argument}={type(value).__name__}"
+    kind = kinds.of_value(value)
+    return (
+        f"{argument}=pa.schema({kinds.spelled(kind)})" if kind.word == "struct" else f"{argument}={kinds.spelled(kind)}"
+    )
+
+
+def undeclared(topic: str, part: str, language: str, value: object) -> ValueError:
+    """Return the error for a key or a value whose subject has no schema."""
+    argument = "key_schema" if part == "key" else "schema"
+    return ValueError(
+        f"the {part}s of topic {topic} have no schema in {language}. Declare it: {suggestion(value, argument)}"
+    )

@@ -1,0 +1,129 @@
+//! The schemas under which a producer writes keys and values. Each is compiled and registered once.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_codecs::declared::{Declaration, Declared, Fit, language};
+use strandline_python_names as names;
+use strandline_python_runtime as runtime;
+use strandline_python_source::{self as source, Source};
+use strandline_registry::SchemaType;
+
+use crate::{objects, send_table};
+
+/// How many schemas are kept for one topic. A program may create a new object for each call.
+const KEPT: usize = 16;
+
+/// The arguments for the keys or the values of a call.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a, 'py> {
+    pub(crate) is_key: bool,
+    pub(crate) format: Option<&'a str>,
+    pub(crate) schema: Option<&'a Bound<'py, PyAny>>,
+}
+
+impl Wanted<'_, '_> {
+    /// Returns whether an object is written as without these arguments.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.schema.is_none() && matches!(self.format, None | Some("json"))
+    }
+
+    /// Returns the language of the format; `None` if it names none.
+    pub(crate) fn language(&self) -> PyResult<Option<SchemaType>> {
+        let what = if self.is_key { "key_format" } else { "value_format" };
+        self.format.map_or(Ok(None), |format| language(what, format).map_err(PyValueError::new_err))
+    }
+
+    /// Compiles the schema.
+    pub(crate) fn compile(&self, schema: &Bound<'_, PyAny>, topic: &str) -> PyResult<Arc<Declared>> {
+        self.language()?;
+        let declaration = names::schemas::declaration.call(schema.py(), (schema, self.format, topic, self.is_key))?;
+        let (text, format, message, imports, defaults) = declaration.extract()?;
+        let declared = Declared::new(Declaration { text, format, message, imports, defaults });
+        declared.map(Arc::new).map_err(PyValueError::new_err)
+    }
+}
+
+struct Entry {
+    is_key: bool,
+    format: Option<String>,
+    /// The object that was given; `None` for the latest schema of the subject.
+    schema: Option<Py<PyAny>>,
+    declared: Arc<Declared>,
+}
+
+/// The schemas of a producer, by topic.
+#[derive(Default)]
+pub(crate) struct Schemas(Mutex<HashMap<String, Vec<Entry>>>);
+
+impl Schemas {
+    fn known(&self, topic: &str, wanted: Wanted<'_, '_>) -> Option<Arc<Declared>> {
+        let own = (wanted.is_key, wanted.format, wanted.schema.map(Bound::as_ptr));
+        let is_same = |it: &&Entry| (it.is_key, it.format.as_deref(), it.schema.as_ref().map(Py::as_ptr)) == own;
+        self.0.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
+    }
+
+    fn keep(&self, topic: &str, wanted: Wanted<'_, '_>, declared: &Arc<Declared>) {
+        let (format, schema) = (wanted.format.map(str::to_owned), wanted.schema.map(|it| it.clone().unbind()));
+        let mut all = self.0.lock();
+        let entries = all.entry(topic.to_owned()).or_default();
+        entries.push(Entry { is_key: wanted.is_key, format, schema, declared: declared.clone() });
+        let oldest = (entries.len() > KEPT).then(|| entries.remove(0));
+        // Dropping an object may run Python code, so it happens after the lock is released.
+        drop(all);
+        drop(oldest);
+    }
+
+    /// Returns the declared schema, if there is one. It may lack its id.
+    pub(crate) fn declared(&self, topic: &str, wanted: Wanted<'_, '_>) -> PyResult<Option<Arc<Declared>>> {
+        let Some(schema) = wanted.schema else { return Ok(None) };
+        if let Some(known) = self.known(topic, wanted) {
+            return Ok(Some(known));
+        }
+        let declared = wanted.compile(schema, topic)?;
+        self.keep(topic, wanted, &declared);
+        Ok(Some(declared))
+    }
+
+    /// Returns an object under its declared schema, or else under the latest one of its subject. That one is requested again only
+    /// if an object does not fit it.
+    pub(crate) fn encode(
+        &self,
+        cluster: &Source,
+        topic: &str,
+        wanted: Wanted<'_, '_>,
+        value: &Bound<'_, PyAny>,
+    ) -> PyResult<Vec<u8>> {
+        let (py, what) = (value.py(), if wanted.is_key { "key" } else { "value" });
+        let write = |declared: &Declared| -> PyResult<PyResult<Vec<u8>>> {
+            let mut out = Vec::with_capacity(512);
+            out.extend_from_slice(declared.prefix());
+            let misfit = |problem| PyValueError::new_err(format!("the {what} does not fit its schema: {problem}"));
+            Ok(objects::write(declared, value, Fit::Exact, &mut out)?.map(|()| out).map_err(misfit))
+        };
+        let registry = || cluster.registry().ok_or_else(source::no_registry);
+        if let Some(declared) = self.declared(topic, wanted)? {
+            if declared.needs_id() {
+                runtime::wait(py, declared.register(registry()?, (topic, wanted.is_key)))?
+                    .map_err(send_table::error)?;
+            }
+            return write(&declared)?;
+        }
+        if let Some(Ok(bytes)) = self.known(topic, wanted).map(|known| write(&known)).transpose()? {
+            return Ok(bytes);
+        }
+        let kind = wanted.language()?.unwrap_or(SchemaType::Json);
+        let latest = runtime::wait(py, Declared::latest(registry()?, (topic, wanted.is_key), kind))?;
+        let Some(latest) = latest.map_err(send_table::error)?.map(Arc::new) else {
+            return Err(PyErr::from_value(
+                names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?,
+            ));
+        };
+        self.keep(topic, wanted, &latest);
+        write(&latest)?
+    }
+}

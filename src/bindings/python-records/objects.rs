@@ -1,0 +1,118 @@
+//! Python's objects as the data that a declared schema writes. The usual types need no call of Python code; `reduced` in
+//! `python/strandline/_sending/declared.py` reduces the others.
+
+use std::cell::RefCell;
+
+use pyo3::exceptions::PyException;
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyType};
+use strandline_codecs::declared::{Datum, Declared, Each, Fit, Parts};
+use strandline_python_names as names;
+
+type Written = Result<(), String>;
+type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
+
+static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+/// The beginning of 1970, without a zone and in UTC.
+static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
+
+/// Appends an object under a schema. Returns why it does not fit, if so.
+///
+/// # Errors
+/// An interrupt, such as Ctrl-C.
+pub(crate) fn write(declared: &Declared, value: &Bound<'_, PyAny>, fit: Fit, out: &mut Vec<u8>) -> PyResult<Written> {
+    let interrupt = RefCell::new(None);
+    let written = Object(value, &interrupt).visit(&mut |datum| declared.write(datum, fit, out));
+    interrupt.into_inner().map_or(Ok(written), Err)
+}
+
+/// An object, with the place for an interrupt that occurs while it is read.
+struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a RefCell<Option<PyErr>>);
+
+impl Parts for Object<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        if let Ok(items) = self.0.cast_exact::<PyList>() {
+            return items.iter().try_for_each(|it| Object(&it, self.1).visit(&mut |item| each(Datum::Null, item)));
+        }
+        for (key, value) in self.0.cast_exact::<PyDict>().into_iter().flatten() {
+            let value = Object(&value, self.1);
+            match key.cast_exact::<PyString>().map(|name| name.to_str()) {
+                Ok(Ok(name)) => value.visit(&mut |value| each(Datum::Text(name), value))?,
+                _ => Object(&key, self.1).visit(&mut |key| value.visit(&mut |value| each(key, value)))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Object<'_, '_> {
+    fn visit(&self, take: Take<'_>) -> Written {
+        let value = self.0;
+        if let Ok(Ok(text)) = value.cast_exact::<PyString>().map(|text| text.to_str()) {
+            take(Datum::Text(text))
+        } else if value.is_exact_instance_of::<PyInt>()
+            && let Ok(number) = value.extract::<i64>()
+        {
+            take(Datum::Int(number.into()))
+        } else if let Ok(number) = value.cast_exact::<PyFloat>() {
+            take(Datum::Float(number.value()))
+        } else if value.is_none() {
+            take(Datum::Null)
+        } else if let Ok(truth) = value.cast_exact::<PyBool>() {
+            take(Datum::Bool(truth.is_true()))
+        } else if value.is_exact_instance_of::<PyDict>() {
+            take(Datum::Map(self, ""))
+        } else if value.is_exact_instance_of::<PyList>() {
+            take(Datum::List(self))
+        } else if let Ok(bytes) = value.cast_exact::<PyBytes>() {
+            take(Datum::Bytes(bytes.as_bytes()))
+        } else {
+            self.other(take).unwrap_or_else(|error| {
+                let shown = format!("an object that raises {error}");
+                if !error.is_instance_of::<PyException>(value.py()) {
+                    self.1.replace(Some(error));
+                }
+                take(Datum::Other(&shown))
+            })
+        }
+    }
+
+    #[inline(never)]
+    fn other(&self, take: Take<'_>) -> PyResult<Written> {
+        let (value, py) = (self.0, self.0.py());
+        let class = DATETIME.import(py, "datetime", "datetime")?;
+        if value.is_exact_instance(class) {
+            let epochs = EPOCHS.get_or_try_init(py, || {
+                let utc = py.import("datetime")?.getattr("timezone")?.getattr("utc")?;
+                PyResult::Ok([
+                    class.call1((1970, 1, 1))?.unbind(),
+                    class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?.unbind(),
+                ])
+            })?;
+            let has_zone = !value.getattr(intern!(py, "tzinfo"))?.is_none();
+            let since = value.sub(&epochs[usize::from(has_zone)])?;
+            let part = |name| since.getattr(name)?.extract::<i64>().map(i128::from);
+            let seconds = part(intern!(py, "days"))? * 86_400 + part(intern!(py, "seconds"))?;
+            let micros = seconds * 1_000_000 + part(intern!(py, "microseconds"))?;
+            return Ok(take(Datum::Timestamp(micros * 1_000, has_zone)));
+        }
+        let (form, name, simple): (Bound<'_, PyString>, Bound<'_, PyString>, Bound<'_, PyAny>) =
+            names::declared::reduced.call(py, (value,))?.extract()?;
+        let (name, inner) = (name.to_str()?, Object(&simple, self.1));
+        Ok(match form.to_str()? {
+            "value" => inner.visit(take),
+            "record" => take(Datum::Map(&inner, name)),
+            "message" => take(Datum::Message(name, simple.extract()?)),
+            "uuid" => take(Datum::Uuid(simple.extract()?)),
+            "integer" => take(Datum::Int(simple.extract()?)),
+            "digits" => take(Datum::Digits(name)),
+            "timestamp" => take(Datum::Timestamp(simple.extract()?, !name.is_empty())),
+            "date" => take(Datum::Date(simple.extract()?)),
+            "time" => take(Datum::Time(simple.extract()?)),
+            "duration" => take(Datum::Duration(simple.extract()?)),
+            _ => take(Datum::Other(name)),
+        })
+    }
+}

@@ -1,0 +1,245 @@
+//! Writes values under a schema that the user has declared, or that their topic has. Nothing is inferred: a value is converted
+//! to the type of its field if that is exact, and is an error otherwise.
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | `types` | the three languages as one list of types |
+//! | `datum` | what is written: [`Datum`], and JSON text as one |
+//! | `rows` | the rows of Arrow's columns as data: [`DeclaredRows`] |
+//! | `write`, `scalars` | the walk through a type and a datum together |
+
+mod datum;
+mod rows;
+mod scalars;
+mod types;
+mod write;
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::framing::put_prefix;
+use strandline_registry::json::validate::Validator;
+use strandline_registry::{Definition, Parsed, Reference, SchemaType};
+
+pub use self::datum::{Datum, Each, Parts};
+pub use self::rows::{DeclaredRows, ENCODED};
+use self::types::{Compiled, Type};
+pub use self::write::Fit;
+use crate::avro::recipe::record_name;
+use crate::{Error, Written};
+
+/// A schema as the user gives it.
+#[derive(Debug, Clone, Default)]
+pub struct Declaration {
+    /// The schema in Avro, JSON Schema or Protobuf; a Protobuf descriptor is in base64.
+    pub text: String,
+    /// The format of the records. By default it is the language of the text.
+    pub format: Option<String>,
+    /// The full name of a Protobuf message. By default it is the first one of the file.
+    pub message: Option<String>,
+    /// The path and the text of each imported file, after those that it imports itself.
+    pub imports: Vec<(String, String)>,
+    /// Set if the text was generated from a model or from Arrow: a JSON object with the default of each `Message.field`
+    /// that has one, because Protobuf cannot express them.
+    pub defaults: Option<String>,
+}
+
+/// A compiled schema for the keys or the values of one topic.
+#[derive(Debug)]
+pub struct Declared {
+    types: Compiled,
+    parsed: Arc<Parsed>,
+    kind: SchemaType,
+    declaration: Declaration,
+    /// The bytes in front of each value, once the schema has an id. Plain JSON has none.
+    prefix: OnceLock<Vec<u8>>,
+}
+
+/// Returns the language of a format; `None` for plain JSON. `what` is the name of the argument.
+///
+/// # Errors
+/// There is no such format.
+pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, String> {
+    match format {
+        "json" => Ok(None),
+        "json-schema" => Ok(Some(SchemaType::Json)),
+        "avro" => Ok(Some(SchemaType::Avro)),
+        "protobuf" => Ok(Some(SchemaType::Protobuf)),
+        other => Err(format!("{what} is {other:?}: it must be 'json', 'json-schema', 'avro' or 'protobuf'")),
+    }
+}
+
+/// Returns the language of a text: JSON with `$schema`, `properties` or the type `object` is a JSON Schema, other JSON is Avro,
+/// and the rest is Protobuf.
+fn language_of(text: &str) -> SchemaType {
+    let json: Value = serde_json::from_str(text).unwrap_or_default();
+    if json["type"] == "object" || json["$schema"].is_string() || json["properties"].is_object() {
+        return SchemaType::Json;
+    }
+    if text.trim_start().starts_with(['{', '[', '"']) { SchemaType::Avro } else { SchemaType::Protobuf }
+}
+
+/// Returns the subject for the keys or the values of a topic, whose type has this name.
+fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&str>) -> String {
+    let name = name.map_or_else(|| record_name(topic), str::to_owned);
+    match is_key {
+        true => registry.settings().key_subjects.key_subject(topic, &name),
+        false => registry.settings().subjects.subject(topic, &name),
+    }
+}
+
+impl Declared {
+    /// Parses and compiles a schema. It makes no request.
+    ///
+    /// # Errors
+    /// The text is no schema, or not one of its format.
+    pub fn new(declaration: Declaration) -> Result<Declared, String> {
+        let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
+        let own = language_of(&declaration.text);
+        let kind = named.map_or(own, |named| named.unwrap_or(SchemaType::Json));
+        // Avro would read a JSON Schema as an unknown type, but any Avro record is a JSON Schema that allows anything.
+        if kind != own
+            && (own != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
+        {
+            let format = declaration.format.unwrap_or_default();
+            return Err(format!("the schema is in {own}, and the format is {format:?}: leave out the format"));
+        }
+        let imports =
+            declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));
+        let parsed = Parsed::read(kind, &declaration.text, &imports.collect::<Vec<_>>())
+            .map_err(|problem| format!("the schema is not valid {kind}: {problem}"))?;
+        let declared = Declared::compiled(Arc::new(parsed), kind, declaration)?;
+        if named == Some(None) {
+            declared.prefix.get_or_init(Vec::new);
+        }
+        Ok(declared)
+    }
+
+    fn compiled(parsed: Arc<Parsed>, kind: SchemaType, declaration: Declaration) -> Result<Declared, String> {
+        Ok(Declared { types: Compiled::of(&parsed, &declaration)?, parsed, kind, declaration, prefix: OnceLock::new() })
+    }
+
+    /// Returns the latest schema of a topic's keys or values; `None` if the subject has none in this language.
+    ///
+    /// # Errors
+    /// The registry does not answer.
+    pub fn latest<'a>(
+        registry: &'a RegistryClient,
+        (topic, is_key): (&'a str, bool),
+        kind: SchemaType,
+    ) -> BoxFuture<'a, Result<Option<Declared>, Error>> {
+        Box::pin(async move {
+            let Some(latest) = registry.latest(&subject(registry, topic, is_key, None)).await? else { return Ok(None) };
+            let own = match &*latest.parsed {
+                Parsed::Avro(_) => SchemaType::Avro,
+                Parsed::Json(_) => SchemaType::Json,
+                Parsed::Protobuf(_) => SchemaType::Protobuf,
+            };
+            if own != kind {
+                return Ok(None);
+            }
+            let declared = Declared::compiled(latest.parsed, kind, Declaration::default()).map_err(Error::Invalid)?;
+            declared.set_id(latest.id);
+            Ok(Some(declared))
+        })
+    }
+
+    /// Returns whether [`Declared::register`] must be called before a value is written.
+    pub fn needs_id(&self) -> bool {
+        self.prefix.get().is_none()
+    }
+
+    /// Registers the schema, or looks it up if the client may not register any. An imported file has its path as its subject.
+    ///
+    /// # Errors
+    /// The registry does not answer, or refuses the schema.
+    pub fn register<'a>(
+        &'a self,
+        registry: &'a RegistryClient,
+        (topic, is_key): (&'a str, bool),
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let subject = subject(registry, topic, is_key, self.types.name.as_deref());
+            let files = self.declaration.imports.iter().map(|(path, text)| (path, text));
+            let (mut known, mut id) = (Vec::<Reference>::new(), 0);
+            for (name, text) in files.chain([(&subject, &self.declaration.text)]) {
+                let mut definition = Definition::new(self.kind, text);
+                let imports = strandline_registry::protobuf::ProtoFile::from_base64(text)
+                    .and_then(|file| Some(file.ok()?.imports));
+                let imported =
+                    imports.iter().flatten().filter_map(|import| known.iter().find(|it| it.name == import.path));
+                definition.references = imported.cloned().collect();
+                if registry.settings().registers {
+                    id = registry.register(name, &definition).await?;
+                }
+                if !registry.settings().registers || *name != subject {
+                    let version;
+                    (id, version) = registry.look_up(name, &definition).await?;
+                    known.push(Reference { name: name.clone(), subject: name.clone(), version });
+                }
+            }
+            self.set_id(id);
+            Ok(())
+        })
+    }
+
+    fn set_id(&self, id: i32) {
+        let mut prefix = Vec::new();
+        put_prefix(&mut prefix, id, self.types.path.as_deref());
+        self.prefix.get_or_init(|| prefix);
+    }
+
+    /// Returns the bytes in front of each value; none before the schema has an id.
+    pub fn prefix(&self) -> &[u8] {
+        self.prefix.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether inference would choose the same type for any rows that fit: the schema is Avro, or has one message.
+    pub fn is_unambiguous(&self) -> bool {
+        match &*self.parsed {
+            Parsed::Protobuf(schema) => schema.file().messages.len() == 1,
+            parsed => matches!(parsed, Parsed::Avro(_)),
+        }
+    }
+
+    /// Returns the names of the fields, if the values are records.
+    pub fn fields(&self) -> Option<Vec<String>> {
+        self.fields_with(&|_| true)
+    }
+
+    /// Returns the names of the fields that have text, and of those that have numbers or booleans.
+    pub fn text_and_number_fields(&self) -> [Vec<String>; 2] {
+        let is_text = |kind: &Type| matches!(kind, Type::Text | Type::Enum(_) | Type::Bytes(_) | Type::Uuid);
+        let is_number =
+            |kind: &Type| matches!(kind, Type::Int(..) | Type::Float | Type::Double | Type::Decimal(..) | Type::Bool);
+        [self.fields_with(&is_text).unwrap_or_default(), self.fields_with(&is_number).unwrap_or_default()]
+    }
+
+    fn fields_with(&self, is_wanted: &dyn Fn(&Type) -> bool) -> Option<Vec<String>> {
+        let Type::Record(record) = self.types.without_null(self.types.root) else { return None };
+        let wanted = record.fields.iter().filter(|field| is_wanted(self.types.without_null(field.kind)));
+        Some(wanted.map(|field| field.name.clone()).collect())
+    }
+
+    /// Appends a value, without the [`Declared::prefix`].
+    ///
+    /// # Errors
+    /// A sentence with the field, its value and its type.
+    pub fn write(&self, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>) -> Written {
+        let start = out.len();
+        write::write(self, datum, fit, out).map_err(|problem| match problem.strip_prefix('.') {
+            Some(problem) => format!("field {problem}"),
+            None if problem.starts_with('[') => format!("item {problem}"),
+            None => format!("it{problem}"),
+        })?;
+        match &*self.parsed {
+            // The types have all that a generated schema says.
+            Parsed::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
+                .check(schema.root(), &out[start..])
+                .map_err(|problem| format!("it is not valid under the JSON Schema: {problem}")),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Converts a single value to its type and writes it. Each function returns `None` if the conversion would change the value.
+
+use arrow_buffer::i256;
+use arrow_schema::{DataType, TimeUnit};
+use strandline_columns::types::mistaken_unit;
+use strandline_common::datetime;
+use strandline_common::ids::Uuid;
+use strandline_json::number::{self, Parts};
+use strandline_registry::SchemaType::{Avro, Json, Protobuf};
+use strandline_registry::definition::guid_bytes;
+use strandline_registry::protobuf::Scalar;
+use strandline_registry::protobuf::wire::{put_number, put_varint, zigzag};
+
+use super::datum::{DAY, Datum, SECOND};
+use super::types::{Node, Type};
+use super::write::{Fit, Writer};
+use crate::avro::write::{long, put_decimal};
+use crate::texts::{decimal, nanos};
+
+impl Writer<'_> {
+    pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
+        let converts = self.fit == Fit::Exact;
+        match (&node.kind, datum) {
+            (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
+                if self.form == Json =>
+            {
+                datum.put_json(self.out)?;
+            }
+            (Type::Text, Datum::Text(text)) => self.run(text.as_bytes()),
+            (Type::Int(least, greatest), _) => {
+                let number = match datum {
+                    Datum::Int(number) => number,
+                    Datum::Float(number) if converts && number.fract() == 0.0 && number.abs() < 1e30 => number as i128,
+                    Datum::Digits(digits) if converts => number::integer(digits.as_bytes())?,
+                    _ => return None,
+                };
+                (*least..=*greatest).contains(&number).then(|| self.integer(node, number))?;
+            }
+            (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
+            (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
+            // It must be the same number, or have the same digits, such as 9.99.
+            (Type::Float, _) if self.fit != Fit::Own => {
+                let number = self.double(datum)?;
+                let float = number as f32;
+                let is_same = f64::from(float) == number || number.is_nan() || float.to_string().parse() == Ok(number);
+                is_same.then(|| self.out.extend_from_slice(&float.to_le_bytes()))?;
+            }
+            (Type::Null, Datum::Null) => {}
+            (Type::Bool, Datum::Bool(is_true)) => self.out.push(is_true.into()),
+            (Type::Any, Datum::Float(number)) if number.is_nan() => Datum::Null.put_json(self.out)?,
+            (Type::Any, _) => datum.put_json(self.out)?,
+            (Type::Temporal(kind), _) => self.time(kind, datum)?,
+            (Type::Enum(symbols), _) => {
+                let is_named = |(name, number): &&(String, i32)| match datum {
+                    Datum::Text(text) => name == text,
+                    Datum::Int(own) => self.form == Protobuf && own == i128::from(*number),
+                    _ => false,
+                };
+                self.integer(node, symbols.iter().find(is_named)?.1.into());
+            }
+            (Type::Decimal(precision, scale, size), _) => {
+                let digits = match datum {
+                    Datum::Digits(digits) => digits.to_owned(),
+                    Datum::Text(digits) if converts => digits.to_owned(),
+                    Datum::Int(number) if converts => number.to_string(),
+                    Datum::Float(number) if converts => format!("{number:e}"),
+                    _ => return None,
+                };
+                let digits = Parts::of(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
+                let bytes = i256::from_string(&digits)?.to_be_bytes();
+                match self.form {
+                    Json => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
+                    _ => put_decimal(&bytes, *size, self.out).ok()?,
+                }
+            }
+            (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
+            _ if !converts => return None,
+            (Type::Bytes(size), Datum::Uuid(bytes)) => self.bytes(*size, bytes)?,
+            (Type::Bytes(size), Datum::Text(text)) if self.is_of_json => {
+                let digit = |digit: u8| char::from(digit).to_digit(16);
+                let byte = |pair: &[u8]| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8);
+                self.bytes(*size, &text.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?)?;
+            }
+            (Type::Bytes(size), Datum::Text(text)) => self.bytes(*size, text.as_bytes())?,
+            (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
+            (Type::Uuid, Datum::Text(text)) => self.bytes(Some(16), &guid_bytes(text)?)?,
+            (Type::Text, Datum::Uuid(bytes)) => {
+                self.scalar(node, Datum::Text(&Uuid(bytes.try_into().ok()?).hyphenated()))?
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn run(&mut self, bytes: &[u8]) {
+        if self.form == Avro {
+            long(self.out, bytes.len() as i64);
+        }
+        self.out.extend_from_slice(bytes);
+    }
+
+    fn bytes(&mut self, size: Option<usize>, bytes: &[u8]) -> Option<()> {
+        match size {
+            Some(size) => (size == bytes.len()).then(|| self.out.extend_from_slice(bytes)),
+            None if self.form == Json => Datum::Bytes(bytes).put_json(self.out),
+            None => {
+                self.run(bytes);
+                Some(())
+            }
+        }
+    }
+
+    /// Writes an integer that is within the range of its type.
+    #[inline]
+    fn integer(&mut self, node: &Node, number: i128) {
+        match node.scalar {
+            None if self.form == Json => strandline_json::write::integer(number, self.out),
+            None | Some(Scalar::Sint32 | Scalar::Sint64) => put_varint(self.out, zigzag(number as i64)),
+            Some(Scalar::Fixed32 | Scalar::Sfixed32) => self.out.extend_from_slice(&(number as u32).to_le_bytes()),
+            Some(Scalar::Fixed64 | Scalar::Sfixed64) => self.out.extend_from_slice(&(number as u64).to_le_bytes()),
+            Some(_) => put_varint(self.out, number as u64),
+        }
+    }
+
+    /// Returns a number as a double. A decimal must keep its digits, as 9.99 does.
+    #[inline]
+    fn double(&self, datum: Datum<'_>) -> Option<f64> {
+        match datum {
+            Datum::Float(number) => (self.fit != Fit::Inferred || !number.is_nan()).then_some(number),
+            Datum::Int(number) if self.fit != Fit::Own => {
+                Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
+            }
+            Datum::Digits(digits) if self.is_of_json => number::exact(digits.as_bytes()),
+            Datum::Digits(digits) if self.fit == Fit::Exact => number::nearest(digits.as_bytes())
+                .filter(|double| Parts::of(format!("{double:e}").as_bytes()) == Parts::of(digits.as_bytes())),
+            _ => None,
+        }
+    }
+
+    /// Writes a date, a time, a timestamp or a duration. A time without a zone is in UTC.
+    fn time(&mut self, kind: &DataType, datum: Datum<'_>) -> Option<()> {
+        use DataType::{Date32, Duration, Time32, Time64, Timestamp};
+        let (unit, own) = match kind {
+            Timestamp(unit, _) | Time32(unit) | Time64(unit) | Duration(unit) => (nanos(1, *unit), Some(*unit)),
+            _ => (DAY, None),
+        };
+        let nanos = match (kind, datum) {
+            (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != Fit::Exact => {
+                return None;
+            }
+            (Timestamp(..), Datum::Timestamp(nanos, _))
+            | (Date32, Datum::Date(nanos))
+            | (Time32(_) | Time64(_), Datum::Time(nanos))
+            | (Duration(_), Datum::Duration(nanos)) => nanos,
+            _ if self.fit != Fit::Exact => return None,
+            (Timestamp(..), Datum::Date(nanos)) | (Date32, Datum::Timestamp(nanos, _)) => nanos,
+            (Timestamp(..) | Date32, Datum::Text(text)) => datetime::parse_nanos(text)?,
+            (Duration(_), Datum::Text(text)) => datetime::parse_duration_nanos(text)?,
+            (_, Datum::Text(text)) if text.contains(':') && !text.contains(['+', '-', 'Z', 'z']) => {
+                datetime::parse_nanos(&format!("1970-01-01T{text}"))?
+            }
+            // A number has the unit of its field if the user has chosen that, and it does not look like another one.
+            (_, Datum::Int(number))
+                if (self.form == Avro && self.declared.declaration.defaults.is_none()
+                    || own == Some(TimeUnit::Millisecond))
+                    && (!matches!(kind, Timestamp(..) | Date32) || mistaken_unit(number, kind, "").is_none()) =>
+            {
+                number.checked_mul(unit)?
+            }
+            _ => return None,
+        };
+        if nanos % unit != 0 {
+            return None;
+        }
+        match (self.form, kind) {
+            (Avro, Date32 | Time32(_)) => long(self.out, i32::try_from(nanos / unit).ok()?.into()),
+            (Avro, _) => long(self.out, (nanos / unit).try_into().ok()?),
+            (Protobuf, _) => {
+                // The nanoseconds of a timestamp before 1970 go forward, and those of a negative duration backward.
+                let seconds = if let Timestamp(..) = kind { nanos.div_euclid(SECOND) } else { nanos / SECOND };
+                put_number(self.out, 1, i64::try_from(seconds).ok()? as u64);
+                put_number(self.out, 2, (nanos - seconds * SECOND) as u64);
+            }
+            (Json, Timestamp(_, zone)) => Datum::Timestamp(nanos, zone.is_some()).put_json(self.out)?,
+            (Json, Date32) => Datum::Date(nanos).put_json(self.out)?,
+            (Json, Duration(_)) => Datum::Duration(nanos).put_json(self.out)?,
+            (Json, _) => Datum::Time(nanos).put_json(self.out)?,
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,386 @@
+//! Compiles a schema in Avro, Protobuf or JSON Schema to one list of types, which refer to each other by index.
+
+use std::collections::HashMap;
+
+use arrow_schema::{DataType, TimeUnit};
+use serde_json::Value;
+use strandline_registry::Parsed;
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
+use strandline_registry::document::address;
+use strandline_registry::json::{self, JsonSchema};
+use strandline_registry::protobuf::names::full;
+use strandline_registry::protobuf::{FieldType, Found, Label, Message, ProtoSchema, Scalar};
+
+use super::Declaration;
+use crate::avro::defaults::put_default;
+use crate::json_schema::{EXACT, exact_type};
+use crate::logical::Logical;
+use crate::protobuf::types::{Special, scalar_type, special};
+
+/// How deep the definitions of a schema may lead into each other.
+const MAX_DEPTH: usize = 400;
+/// How many values the default of an Avro field may have. Records may have themselves as their default.
+const MAX_DEFAULT: usize = 500;
+/// The index of the type that takes any value, and of the type of text.
+pub(super) const ANY: usize = 0;
+pub(super) const TEXT: usize = 1;
+
+/// What a type takes.
+#[derive(Debug)]
+pub(super) enum Type {
+    Any,
+    Null,
+    Bool,
+    /// With the least and the greatest number.
+    Int(i128, i128),
+    Float,
+    Double,
+    /// With its precision, its scale, and the number of bytes if that is fixed.
+    Decimal(i64, i64, Option<usize>),
+    Text,
+    /// With their number if that is fixed.
+    Bytes(Option<usize>),
+    /// A UUID in 16 bytes.
+    Uuid,
+    Enum(Vec<(String, i32)>),
+    /// A date, a time, a timestamp or a duration.
+    Temporal(DataType),
+    List(usize),
+    /// With the types of its keys and of its values.
+    Map(usize, usize),
+    Record(Record),
+    Union(Vec<usize>),
+    /// A Protobuf message with one value.
+    Wrapper(usize),
+}
+
+/// A type with its name in the schema.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) kind: Type,
+    pub(super) name: String,
+    /// How Protobuf encodes a number.
+    pub(super) scalar: Option<Scalar>,
+}
+
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) fields: Vec<Field>,
+    pub(super) by_name: HashMap<String, usize>,
+    /// The type of the fields that a JSON Schema does not name, if it allows any.
+    pub(super) others: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Field {
+    pub(super) name: String,
+    pub(super) kind: usize,
+    pub(super) missing: Missing,
+    /// Whether a null is written by leaving the field out.
+    pub(super) omits_null: bool,
+    pub(super) number: u32,
+    pub(super) oneof: Option<usize>,
+    pub(super) is_group: bool,
+}
+
+/// What is written for a field that a value lacks.
+#[derive(Debug, Default)]
+pub(super) enum Missing {
+    #[default]
+    Refused,
+    Bytes(Vec<u8>),
+    /// This JSON, as if it were the value.
+    Json(String),
+}
+
+/// The types of a schema.
+#[derive(Debug, Default)]
+pub(super) struct Compiled {
+    pub(super) nodes: Vec<Node>,
+    pub(super) root: usize,
+    /// The full name of the root, if it has one.
+    pub(super) name: Option<String>,
+    /// The indexes of a Protobuf message in its file.
+    pub(super) path: Option<Vec<usize>>,
+}
+
+impl Compiled {
+    pub(super) fn of(parsed: &Parsed, declaration: &Declaration) -> Result<Compiled, String> {
+        let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
+        compiler.add(Type::Any, "a value that JSON has");
+        compiler.add(Type::Text, "string");
+        let (root, name, path) = match parsed {
+            Parsed::Avro(schema) => (compiler.avro(schema, schema.root())?, schema.name(), None),
+            Parsed::Json(schema) => {
+                let title = schema.root().value["title"].as_str().map(str::to_owned);
+                (compiler.json(schema, schema.root())?, title, None)
+            }
+            Parsed::Protobuf(schema) => {
+                let file = schema.file();
+                let path =
+                    declaration.message.as_ref().map_or(Some(vec![0]), |it| path(&file.messages, &file.package, it));
+                let found = path.as_ref().and_then(|path| schema.message_at(path));
+                let (name, message) = found.ok_or("the schema has no message")?;
+                (compiler.message(schema, &name, message)?, Some(name), path)
+            }
+        };
+        Ok(Compiled { nodes: compiler.nodes, root, name, path })
+    }
+
+    /// Returns the only type of a union beside null, the type in a wrapper, and any other type itself.
+    pub(super) fn without_null(&self, id: usize) -> &Type {
+        let kind = |id: &usize| &self.nodes[*id].kind;
+        match kind(&id) {
+            Type::Wrapper(inner) => kind(inner),
+            own @ Type::Union(branches) => match &branches[..] {
+                [null, other] | [other, null] if matches!(kind(null), Type::Null) => kind(other),
+                _ => own,
+            },
+            own => own,
+        }
+    }
+}
+
+/// Returns the indexes of the message with this full name.
+fn path(messages: &[Message], scope: &str, wanted: &str) -> Option<Vec<usize>> {
+    messages.iter().enumerate().find_map(|(index, message)| match full(scope, &message.name) {
+        name if name == wanted => Some(vec![index]),
+        name => path(&message.messages, &name, wanted).map(|inner| [vec![index], inner].concat()),
+    })
+}
+
+/// Returns the type of a column's values, unless they are nested.
+fn of_column(kind: DataType) -> Type {
+    match kind {
+        DataType::Boolean => Type::Bool,
+        DataType::Int32 => Type::Int(i32::MIN.into(), i32::MAX.into()),
+        DataType::Int64 => Type::Int(i64::MIN.into(), i64::MAX.into()),
+        DataType::UInt32 => Type::Int(0, u32::MAX.into()),
+        DataType::UInt64 => Type::Int(0, u64::MAX.into()),
+        DataType::Float32 => Type::Float,
+        DataType::Float64 => Type::Double,
+        DataType::Decimal128(precision, scale) => Type::Decimal(precision.into(), scale.into(), None),
+        DataType::Binary => Type::Bytes(None),
+        kind if kind.is_temporal() => Type::Temporal(kind),
+        _ => Type::Any,
+    }
+}
+
+fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
+    Type::Record(Record { by_name: fields.iter().map(|it| it.name.clone()).zip(0..).collect(), fields, others })
+}
+
+struct Compiler {
+    nodes: Vec<Node>,
+    /// The index of each definition by its address, because a type may contain itself.
+    known: HashMap<usize, usize>,
+    /// See [`Declaration::defaults`].
+    defaults: Option<Value>,
+    depth: usize,
+}
+
+type Compile<'a> = &'a mut dyn FnMut(&mut Compiler) -> Result<(Type, String), String>;
+
+impl Compiler {
+    fn add(&mut self, kind: Type, name: &str) -> usize {
+        self.nodes.push(Node { kind, name: name.to_owned(), scalar: None });
+        self.nodes.len() - 1
+    }
+
+    /// Returns the index of the definition at this address, which is compiled at its first use.
+    fn once(&mut self, address: usize, compile: Compile<'_>) -> Result<usize, String> {
+        if let Some(id) = self.known.get(&address) {
+            return Ok(*id);
+        }
+        if self.depth == MAX_DEPTH {
+            return Err(format!("the types of the schema are nested more than {MAX_DEPTH} deep"));
+        }
+        let id = self.add(Type::Any, "");
+        self.known.insert(address, id);
+        self.depth += 1;
+        let (kind, name) = compile(self)?;
+        self.depth -= 1;
+        self.nodes[id] = Node { kind, name, scalar: None };
+        Ok(id)
+    }
+
+    fn avro(&mut self, schema: &AvroSchema, id: TypeId) -> Result<usize, String> {
+        let known = schema.get(id);
+        self.once(std::ptr::from_ref(known) as usize, &mut |this| {
+            let size = if let Kind::Fixed(fixed) = &known.kind { Some(fixed.size) } else { None };
+            let logical = Logical::of_avro(known);
+            let kind = match (logical, &known.kind) {
+                (Some(Logical::Decimal { precision, scale }), _) => Type::Decimal(precision, scale, size),
+                (Some(Logical::Uuid), _) => Type::Uuid,
+                (Some(logical), _) => Type::Temporal(logical.column()),
+                (_, Kind::Null) => Type::Null,
+                (_, Kind::Boolean) => Type::Bool,
+                (_, Kind::Int) => of_column(DataType::Int32),
+                (_, Kind::Long) => of_column(DataType::Int64),
+                (_, Kind::Float) => Type::Float,
+                (_, Kind::Double) => Type::Double,
+                (_, Kind::String) => Type::Text,
+                (_, Kind::Bytes | Kind::Fixed(_)) => Type::Bytes(size),
+                (_, Kind::Enum(own)) => Type::Enum(own.symbols.iter().cloned().zip(0..).collect()),
+                (_, Kind::Array(items)) => Type::List(this.avro(schema, *items)?),
+                (_, Kind::Map(values)) => Type::Map(TEXT, this.avro(schema, *values)?),
+                (_, Kind::Union(branches)) => {
+                    Type::Union(branches.iter().map(|it| this.avro(schema, *it)).collect::<Result<_, _>>()?)
+                }
+                (_, Kind::Record(own)) => {
+                    let mut fields = Vec::new();
+                    for field in &own.fields {
+                        let (default, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
+                        let missing = put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT })
+                            .map_or(Missing::Refused, |()| Missing::Bytes(bytes));
+                        let kind = this.avro(schema, field.schema)?;
+                        fields.push(Field { name: field.name.clone(), kind, missing, ..Field::default() });
+                    }
+                    record(fields, None)
+                }
+            };
+            let name = logical.and(known.logical()).map(str::to_owned);
+            let name = name.or_else(|| known.kind.named().map(|named| named.name.to_string()));
+            Ok((kind, name.unwrap_or_else(|| known.kind.word().to_owned())))
+        })
+    }
+
+    fn message(&mut self, schema: &ProtoSchema, scope: &str, message: &Message) -> Result<usize, String> {
+        self.once(std::ptr::from_ref(message) as usize, &mut |this| {
+            let kind = match special(scope, message).filter(|_| this.depth > 1) {
+                Some(Special::Timestamp) => Type::Temporal(DataType::Timestamp(TimeUnit::Nanosecond, None)),
+                Some(Special::Duration) => Type::Temporal(DataType::Duration(TimeUnit::Nanosecond)),
+                Some(Special::Wrapper(scalar)) => Type::Wrapper(this.scalar(scalar)),
+                Some(Special::Json) | None => record(this.fields(schema, scope, message)?, None),
+            };
+            Ok((kind, scope.to_owned()))
+        })
+    }
+
+    fn fields(&mut self, schema: &ProtoSchema, scope: &str, message: &Message) -> Result<Vec<Field>, String> {
+        let mut fields = Vec::new();
+        for field in schema.fields(scope, message) {
+            let feature = |name| schema.feature(scope, field, name);
+            let is_required =
+                field.label == Some(Label::Required) || feature("field_presence") == Some("LEGACY_REQUIRED");
+            let single = self.field_type(schema, scope, &field.kind)?;
+            let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Message(_))));
+            let is_many = field.is_repeated() || matches!(field.kind, FieldType::Map(..));
+            let missing = match &self.defaults {
+                Some(all) => {
+                    all.get(full(scope, &field.name)).map_or(Missing::Refused, |it| Missing::Json(it.to_string()))
+                }
+                None if is_required => Missing::Refused,
+                None => Missing::Bytes(Vec::new()),
+            };
+            fields.push(Field {
+                name: field.name.clone(),
+                kind: if field.is_repeated() { self.add(Type::List(single), "a list") } else { single },
+                omits_null: !matches!(missing, Missing::Refused)
+                    && (is_many || is_message || schema.has_presence(scope, field)),
+                missing,
+                number: field.number.unsigned_abs(),
+                oneof: field.oneof,
+                is_group: matches!(field.kind, FieldType::Group(_))
+                    || is_message && feature("message_encoding") == Some("DELIMITED"),
+            });
+        }
+        Ok(fields)
+    }
+
+    fn field_type(&mut self, schema: &ProtoSchema, scope: &str, kind: &FieldType) -> Result<usize, String> {
+        Ok(match (kind, schema.type_of(kind, scope)) {
+            (FieldType::Scalar(scalar), _) => self.scalar(*scalar),
+            (FieldType::Map(key, value), _) => {
+                let kind = Type::Map(self.scalar(*key), self.field_type(schema, scope, value)?);
+                self.add(kind, "a map")
+            }
+            (_, Some((name, Found::Message(message)))) => self.message(schema, name, message)?,
+            (_, Some((name, Found::Enum(own)))) => {
+                let id = self.add(Type::Enum(own.values.iter().map(|it| (it.name.clone(), it.number)).collect()), name);
+                self.nodes[id].scalar = Some(Scalar::Int32);
+                id
+            }
+            (_, None) => return Err(format!("the schema lacks the type {kind}")),
+        })
+    }
+
+    fn scalar(&mut self, scalar: Scalar) -> usize {
+        let kind = if scalar == Scalar::String { Type::Text } else { of_column(scalar_type(scalar)) };
+        let id = self.add(kind, scalar.word());
+        self.nodes[id].scalar = Some(scalar);
+        id
+    }
+
+    /// Compiles what a JSON Schema says about types. Its other conditions are checked on the written text.
+    fn json(&mut self, schema: &JsonSchema, node: json::Node<'_>) -> Result<usize, String> {
+        let value = node.value;
+        self.once(address(value), &mut |this| {
+            let mut branches = Vec::new();
+            for name in value["type"].as_array().into_iter().flatten().chain([&value["type"]]).filter_map(Value::as_str)
+            {
+                let kind = this.json_type(schema, node, name)?;
+                branches.push(this.add(kind, value[EXACT].as_str().filter(|_| name != "null").unwrap_or(name)));
+            }
+            if let (Type::Record(_), Some(title)) = (&this.nodes[this.nodes.len() - 1].kind, value["title"].as_str()) {
+                branches.last().into_iter().for_each(|id| this.nodes[*id].name = title.to_owned());
+            }
+            if branches.is_empty() {
+                let target = value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
+                // The conditions of another schema may decide among its choices, so they are all left to the check.
+                let choices = value["anyOf"]
+                    .as_array()
+                    .filter(|all| this.defaults.is_some() || all.len() == 2 && all[1]["type"] == "null");
+                for inner in choices.into_iter().flatten().map(|value| json::Node { value, ..node }).chain(target) {
+                    branches.push(this.json(schema, inner)?);
+                }
+            }
+            Ok(match branches[..] {
+                [] => (Type::Any, this.nodes[ANY].name.clone()),
+                // A type that was added here is used nowhere else.
+                [only] if value["type"].is_string() => {
+                    (std::mem::replace(&mut this.nodes[only].kind, Type::Any), this.nodes[only].name.clone())
+                }
+                _ => (Type::Union(branches), String::new()),
+            })
+        })
+    }
+
+    fn json_type(&mut self, schema: &JsonSchema, node: json::Node<'_>, name: &str) -> Result<Type, String> {
+        let (value, is_generated) = (node.value, self.defaults.is_some());
+        let inner = |this: &mut Compiler, value| this.json(schema, json::Node { value, ..node });
+        let limit = |name: &str| value[name].as_i64().filter(|_| is_generated).map(i128::from);
+        Ok(match (name, value[EXACT].as_str().and_then(exact_type)) {
+            ("null", _) => Type::Null,
+            ("integer" | "number" | "string", Some(kind)) => of_column(kind),
+            ("boolean", _) => Type::Bool,
+            ("integer", _) => Type::Int(limit("minimum").unwrap_or(i128::MIN), limit("maximum").unwrap_or(i128::MAX)),
+            ("number", _) if is_generated => Type::Double,
+            ("string", _) if is_generated => Type::Text,
+            ("array", _) if value["prefixItems"].is_null() => Type::List(inner(self, &value["items"])?),
+            ("object", _) if value["patternProperties"].is_null() => {
+                let others = Some(&value["additionalProperties"]).filter(|it| **it != false);
+                let others = others.map(|it| inner(self, it)).transpose()?;
+                let Some(properties) = value["properties"].as_object() else {
+                    return Ok(Type::Map(TEXT, others.unwrap_or(ANY)));
+                };
+                let mut fields = Vec::new();
+                for (name, property) in properties {
+                    let kind = inner(self, property)?;
+                    let is_required = value["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+                    let missing = match (is_required, is_generated) {
+                        (true, _) => Missing::Refused,
+                        (false, true) => Missing::Json(property["default"].to_string()),
+                        (false, false) => Missing::Bytes(Vec::new()),
+                    };
+                    let omits_null =
+                        !is_required && !is_generated && property["type"].as_str().is_some_and(|it| it != "null");
+                    fields.push(Field { name: name.clone(), kind, missing, omits_null, ..Field::default() });
+                }
+                record(fields, others)
+            }
+            _ => Type::Any,
+        })
+    }
+}

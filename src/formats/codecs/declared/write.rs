@@ -1,0 +1,401 @@
+//! Walks a type and a datum together, and writes the datum in the language of the schema.
+//!
+//! An error begins with the path to its value, which each level adds on the way out: `.items[2].price is "much": ...`.
+
+use std::ops::Range;
+
+use strandline_json::raw;
+use strandline_registry::SchemaType::{self, Avro, Json, Protobuf};
+use strandline_registry::protobuf::Scalar;
+use strandline_registry::protobuf::wire::put_varint;
+
+use super::Declared;
+use super::datum::{Datum, Parts, of_json};
+use super::types::{ANY, Field, Missing, Node, Record, TEXT, Type};
+use crate::Written;
+use crate::avro::write::long;
+
+/// How deep a value may contain others; readers of Protobuf allow half of it.
+const MAX_DEPTH: usize = 200;
+/// How often a list or an object may be tried for a branch of a union that it does not fit.
+const MAX_ATTEMPTS: usize = 100_000;
+
+/// The wire types of Protobuf for a value after its length, and for the beginning of a group.
+const BYTES: u64 = 2;
+const GROUP: u64 = 3;
+
+/// Which values a type takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+pub enum Fit {
+    /// Only those of its own kind.
+    Own,
+    /// Only those that inference would write in the same way.
+    Inferred,
+    /// All that can be converted exactly.
+    Exact,
+}
+
+pub(super) struct Writer<'a> {
+    pub(super) declared: &'a Declared,
+    nodes: &'a [Node],
+    pub(super) form: SchemaType,
+    pub(super) out: &'a mut Vec<u8>,
+    pub(super) fit: Fit,
+    /// Whether the current value comes from JSON text.
+    pub(super) is_of_json: bool,
+    /// The index and the bytes of each field that was written for the records around the current value.
+    written: Vec<(usize, Range<usize>)>,
+    depth: usize,
+    attempts: usize,
+}
+
+pub(super) fn write(declared: &Declared, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>) -> Written {
+    let (nodes, form, written) = (&declared.types.nodes[..], declared.kind, Vec::with_capacity(32));
+    let mut writer = Writer { declared, nodes, form, out, fit, is_of_json: false, written, depth: 0, attempts: 0 };
+    // Confluent's serializers write bytes alone without their length, as Protobuf does within a field.
+    if form == Avro && matches!(nodes[declared.types.root].kind, Type::Bytes(None)) {
+        writer.form = Protobuf;
+    }
+    writer.value(declared.types.root, datum)
+}
+
+impl<'a> Writer<'a> {
+    /// Writes a value. In Protobuf that is without its tag and its length.
+    fn value(&mut self, id: usize, datum: Datum<'_>) -> Written {
+        let node = &self.nodes[id];
+        match (&node.kind, datum) {
+            (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
+            (_, Datum::Message(name, bytes)) if self.form == Protobuf && name == node.name => {
+                self.out.extend_from_slice(bytes);
+                Ok(())
+            }
+            (Type::Union(_) | Type::Wrapper(_), _) | (_, Datum::List(_) | Datum::Map(..)) => {
+                if self.depth == MAX_DEPTH {
+                    return Err(format!(" contains itself, or is more than {MAX_DEPTH} deep"));
+                }
+                self.depth += 1;
+                let written = self.nested(id, datum);
+                self.depth -= 1;
+                written
+            }
+            _ => self.scalar(node, datum).ok_or_else(|| self.misfit(id, datum)),
+        }
+    }
+
+    fn json(&mut self, json: &str, write: &mut dyn FnMut(&mut Self, Datum<'_>) -> Written) -> Written {
+        if !raw::is_json(json.as_bytes()) {
+            return Err(format!(" is {json:.100}: it must be JSON"));
+        }
+        let before = std::mem::replace(&mut self.is_of_json, true);
+        let written = of_json(json.as_bytes().trim_ascii(), &mut |datum| write(self, datum));
+        self.is_of_json = before;
+        written
+    }
+
+    fn nested(&mut self, id: usize, datum: Datum<'_>) -> Written {
+        match (&self.nodes[id].kind, datum) {
+            (Type::Union(branches), _) => self.union(id, branches, datum),
+            (Type::Wrapper(inner), _) => self.tagged(1, false, *inner, datum),
+            (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
+            (Type::List(item), Datum::List(parts)) => {
+                self.several(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
+            }
+            (Type::Any, Datum::List(parts)) => self.several(*b"[]", parts, &mut |this, _, part| this.value(ANY, part)),
+            (Type::Map(_, values), Datum::Map(parts, _) | Datum::List(parts)) => {
+                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (*values, part)))
+            }
+            (Type::Any, Datum::Map(parts, _)) => {
+                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (ANY, part)))
+            }
+            _ => Err(self.misfit(id, datum)),
+        }
+    }
+
+    /// Writes the items of a list or the entries of a map.
+    fn several(
+        &mut self,
+        [open, close]: [u8; 2],
+        parts: &dyn Parts,
+        write: &mut dyn FnMut(&mut Self, Datum<'_>, Datum<'_>) -> Written,
+    ) -> Written {
+        let (start, is_json, mut count) = (self.out.len(), self.form == Json, 0);
+        self.out.extend(is_json.then_some(open));
+        parts.each(&mut |key, part| {
+            self.out.extend((is_json && count > 0).then_some(b','));
+            write(self, key, part).map_err(|problem| match key {
+                Datum::Null => format!("[{count}]{problem}"),
+                key => format!("[{key}]{problem}"),
+            })?;
+            count += 1;
+            Ok(())
+        })?;
+        if self.form == Avro && count > 0 {
+            self.insert(start, 2 * count);
+        }
+        self.out.extend((self.form != Protobuf).then_some(if is_json { close } else { 0 }));
+        Ok(())
+    }
+
+    /// Writes an entry of a map. If the map is a list, as in pandas and polars, the value is a pair.
+    fn entry(
+        &mut self,
+        map: Datum<'_>,
+        (keys, key): (usize, Datum<'_>),
+        (values, value): (usize, Datum<'_>),
+    ) -> Written {
+        let (pair, mut count) = match (map, value) {
+            (Datum::Map(..), _) => return self.key(keys, key).and_then(|()| self.entry_value(values, value)),
+            (_, Datum::List(pair) | Datum::Map(pair, _)) => (pair, 0),
+            _ => return Err(format!(" is {value}: it must be a pair of a key and a value")),
+        };
+        pair.each(&mut |name, part| {
+            count += 1;
+            match (count, name) {
+                (1, Datum::Null | Datum::Text("key")) => self.key(keys, part),
+                (2, Datum::Null | Datum::Text("value")) => self.entry_value(values, part),
+                _ => Err(" is no pair of a key and a value".to_owned()),
+            }
+        })?;
+        if count == 2 { Ok(()) } else { Err(" is no pair of a key and a value".to_owned()) }
+    }
+
+    /// Writes the key of a map. Avro and JSON have only text as keys, so an integer and its digits are the same.
+    fn key(&mut self, id: usize, key: Datum<'_>) -> Written {
+        let digits;
+        let key = match (&self.nodes[id].kind, key) {
+            (Type::Text, Datum::Int(number)) if self.fit == Fit::Exact => {
+                digits = number.to_string();
+                Datum::Text(&digits)
+            }
+            (Type::Int(..), Datum::Text(text)) if self.is_of_json => text.parse().map_or(key, Datum::Int),
+            _ => key,
+        };
+        let written = if self.form == Protobuf { self.tagged(1, false, id, key) } else { self.value(id, key) };
+        self.out.extend((self.form == Json).then_some(b':'));
+        written.map_err(|problem| format!(" has a key that{problem}"))
+    }
+
+    fn entry_value(&mut self, id: usize, value: Datum<'_>) -> Written {
+        if self.form == Protobuf { self.tagged(2, false, id, value) } else { self.value(id, value) }
+    }
+
+    /// Inserts a varint before the bytes from `start` on.
+    fn insert(&mut self, start: usize, number: usize) {
+        let end = self.out.len();
+        put_varint(self.out, number as u64);
+        let size = self.out.len() - end;
+        self.out[start..].rotate_right(size);
+    }
+
+    /// Writes a field of Protobuf. The numbers of a list are packed into one value.
+    fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> Written {
+        let wire_type = |node: &Node| match node.scalar {
+            Some(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
+            Some(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
+            Some(Scalar::String | Scalar::Bytes) | None => BYTES + u64::from(is_group),
+            Some(_) => 0,
+        };
+        let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
+        match (&node.kind, datum) {
+            (Type::List(item), Datum::List(parts)) if matches!(wire_type(&self.nodes[*item]), BYTES | GROUP) => {
+                return self.several([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
+            }
+            (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
+                return self.several([0; 2], parts, &mut |this, key, part| {
+                    put_varint(this.out, tag | BYTES);
+                    let start = this.out.len();
+                    this.entry(datum, (*keys, key), (*values, part))?;
+                    this.insert(start, this.out.len() - start);
+                    Ok(())
+                });
+            }
+            (_, Datum::Json(json)) => return self.json(json, &mut |this, it| this.tagged(number, is_group, id, it)),
+            _ => {}
+        }
+        put_varint(self.out, tag | wire_type(node));
+        let start = self.out.len();
+        self.value(id, datum)?;
+        match wire_type(node) {
+            _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(before),
+            BYTES => self.insert(start, self.out.len() - start),
+            GROUP => put_varint(self.out, tag | (GROUP + 1)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Writes the fields in the order of the value, and then sorts them if the schema has another order or further fields.
+    fn record(&mut self, id: usize, record: &'a Record, parts: &dyn Parts) -> Written {
+        self.out.extend((self.form == Json).then_some(b'{'));
+        let (fields, start, first) = (&record.fields, self.out.len(), self.written.len());
+        let (mut next, mut is_sorted) = (0, true);
+        let walked = parts.each(&mut |name, part| {
+            let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
+            let is_next = fields.get(next).is_some_and(|field| field.name == name);
+            let (found, from) = (if is_next { Some(next) } else { record.by_name.get(name).copied() }, self.out.len());
+            let written = match (found, record.others, part) {
+                (Some(at), ..) => self.field(&fields[at], part, first, fields),
+                (None, Some(kind), _) => {
+                    self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
+                }
+                // A null loses nothing.
+                (None, None, Datum::Null) if self.fit != Fit::Inferred => return Ok(()),
+                (None, None, _) => Err(format!(" is {part}, and {} has no such field", self.nodes[id].name)),
+            };
+            written.map_err(|problem| format!(".{name}{problem}"))?;
+            let at = found.unwrap_or(fields.len());
+            (is_sorted, next) = (is_sorted && is_next, at + 1);
+            self.written.push((at, from..self.out.len()));
+            Ok(())
+        });
+        let sorted = walked
+            .and_then(|()| if is_sorted && next == fields.len() { Ok(()) } else { self.sort(fields, start, first) });
+        self.written.truncate(first);
+        if self.form == Json {
+            self.out.pop_if(|last| *last == b',');
+            self.out.push(b'}');
+        }
+        sorted
+    }
+
+    /// Puts the fields from `start` on into their order, and adds those that are missing. They are in `written` from `first` on.
+    fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> Written {
+        let (bytes, mut written) = (self.out.split_off(start), self.written.split_off(first));
+        written.sort_unstable_by_key(|(at, range)| (*at, range.start));
+        let mut written = written.into_iter().map(|(at, it)| (at, &bytes[it.start - start..it.end - start])).peekable();
+        for (at, field) in fields.iter().enumerate() {
+            match (written.next_if(|(own, _)| *own == at), &field.missing) {
+                (Some(_), _) if written.peek().is_some_and(|(own, _)| *own == at) => {
+                    return Err(format!(".{} is there twice", field.name));
+                }
+                (Some((_, bytes)), _) => self.out.extend_from_slice(bytes),
+                (None, Missing::Bytes(bytes)) => self.out.extend_from_slice(bytes),
+                (None, Missing::Json(json)) => {
+                    self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))?;
+                }
+                (None, Missing::Refused) => {
+                    return Err(format!(".{} is missing: it must be {}", field.name, self.wanted(field.kind)));
+                }
+            }
+        }
+        written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
+        Ok(())
+    }
+
+    /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
+    fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> Written {
+        let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
+        match (datum, self.form) {
+            (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
+            (Datum::Null, _) if field.omits_null => Ok(()),
+            (Datum::Float(it), _) if it.is_nan() && field.omits_null && self.fit == Fit::Exact && !has_floats() => {
+                Ok(())
+            }
+            (_, Avro) => self.value(field.kind, datum),
+            (_, Json) => {
+                strandline_json::write::text(&field.name, self.out);
+                self.out.push(b':');
+                self.value(field.kind, datum).map(|()| self.out.push(b','))
+            }
+            (_, Protobuf) => {
+                let mut set = self.written[first..].iter().filter(|(_, it)| !it.is_empty()).map(|(at, _)| &fields[*at]);
+                match field.oneof.and_then(|_| set.find(|other| other.oneof == field.oneof)) {
+                    Some(other) => Err(format!(" is {datum}, and {} of the same oneof has a value too", other.name)),
+                    None => self.tagged(field.number, field.is_group, field.kind, datum),
+                }
+            }
+        }
+    }
+
+    /// Writes a value as the branch that it names, else as the first one of its own kind, else as the first one that takes it.
+    fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> Written {
+        let (nodes, start, fit) = (self.nodes, self.out.len(), self.fit);
+        let null = branches.iter().position(|it| matches!(nodes[*it].kind, Type::Null));
+        let has_choice = branches.len() > 1 + usize::from(null.is_some());
+        let branch = |this: &mut Self, at: usize, datum: Datum<'_>| {
+            this.out.truncate(start);
+            if this.form == Avro {
+                long(this.out, at as i64);
+            }
+            this.value(branches[at], datum)
+        };
+        match (null, datum) {
+            (Some(at), Datum::Null) => return branch(self, at, datum),
+            _ if has_choice && fit == Fit::Inferred => return Err(self.misfit(id, datum)),
+            (_, Datum::Map(parts, class)) if has_choice => {
+                let named = |name: &str| {
+                    let names = || branches.iter().map(|it| nodes[*it].name.as_str());
+                    names()
+                        .position(|it| it == name)
+                        .or_else(|| names().position(|it| it.rsplit('.').next() == Some(name)))
+                };
+                if let Some(at) = named(class).filter(|_| !class.is_empty()) {
+                    return branch(self, at, datum);
+                }
+                // A scan has a union as a struct with a field for each branch, of which at most one is not null.
+                let (mut names, mut values) = (0, 0);
+                let as_struct = parts.each(&mut |name, part| {
+                    let at = if let Datum::Text(name) = name { named(name) } else { None }.ok_or_else(String::new)?;
+                    (names, values) = (names + 1, values + usize::from(!matches!(part, Datum::Null)));
+                    if matches!(part, Datum::Null) { Ok(()) } else { branch(self, at, part) }
+                });
+                match (as_struct.is_ok() && self.form == Avro, values, null) {
+                    (true, 1, _) => return Ok(()),
+                    (true, 0, Some(at)) if names > 0 => return branch(self, at, Datum::Null),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        let (is_nested, mut inner) = (matches!(datum, Datum::List(_) | Datum::Map(..)), None);
+        for attempt in [Fit::Own, fit].into_iter().skip(usize::from(!has_choice || fit == Fit::Own)) {
+            for at in (0..branches.len()).filter(|at| Some(*at) != null) {
+                self.fit = attempt;
+                let written = branch(self, at, datum);
+                self.fit = fit;
+                let Err(problem) = written else { return Ok(()) };
+                self.attempts += usize::from(is_nested && has_choice);
+                if self.attempts > MAX_ATTEMPTS {
+                    return Err(problem);
+                }
+                // A problem within a branch says more than the kinds of all branches.
+                if attempt == fit && !problem.starts_with(" is ") {
+                    inner.get_or_insert(problem);
+                }
+            }
+        }
+        match (null, datum) {
+            // pandas has NaN for a missing value of any type.
+            (Some(at), Datum::Float(number)) if number.is_nan() && fit == Fit::Exact => branch(self, at, Datum::Null),
+            _ => Err(inner.unwrap_or_else(|| self.misfit(id, datum))),
+        }
+    }
+
+    #[cold]
+    fn misfit(&self, id: usize, datum: Datum<'_>) -> String {
+        let is_time = matches!((self.declared.types.without_null(id), datum), (Type::Temporal(_), Datum::Int(_)));
+        let advice = if is_time { ", and the unit of this number is not certain: give it as a time" } else { "" };
+        format!(" is {datum}: it must be {}{advice}", self.wanted(id))
+    }
+
+    /// Returns a type as an error shows it.
+    #[cold]
+    fn wanted(&self, id: usize) -> String {
+        let shown = |node: &Node| match &node.kind {
+            Type::Enum(symbols) => {
+                format!("one of {:.200}", symbols.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
+            }
+            Type::Decimal(precision, scale, _) => format!("decimal({precision},{scale})"),
+            Type::Bytes(Some(size)) => format!("{size} bytes"),
+            Type::Int(least, greatest) if self.form == Json && *least > i64::MIN.into() => {
+                format!("integer from {least} to {greatest}")
+            }
+            Type::Union(_) => "of another type".to_owned(),
+            _ => node.name.clone(),
+        };
+        match &self.nodes[id].kind {
+            Type::Union(branches) => branches.iter().map(|it| shown(&self.nodes[*it])).collect::<Vec<_>>().join(" or "),
+            _ => shown(&self.nodes[id]),
+        }
+    }
+}

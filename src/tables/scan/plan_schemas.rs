@@ -1,0 +1,159 @@
+//! Gives the keys and values of a [`TablePlan`] a schema: one that is declared, or one that is inferred from the columns.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow_array::RecordBatch;
+use arrow_schema::{ArrowError, Field, Schema};
+use futures_util::future::BoxFuture;
+use strandline_codecs::declared::{Declared, DeclaredRows};
+use strandline_codecs::json_schema::{marks, write as json_schema};
+use strandline_codecs::{AvroRecipe, ProtobufRecipe, given, written_columns};
+use strandline_registry::SchemaType;
+use strandline_registry::client::{RegistryClient, RegistryError};
+
+use super::SendError;
+use super::plan::{HAS_TIMESTAMP, Made, Recipe, TableOptions, TablePlan, json_recipe, names_in_value};
+use super::source::SharedSource;
+use super::stored::newest_messages;
+
+impl TablePlan {
+    /// Like [`TablePlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
+    /// names is in the value, even if it has another use.
+    ///
+    /// # Errors
+    /// Those of [`TablePlan::new`].
+    pub fn declared(
+        schema: &Schema,
+        options: &TableOptions,
+        [key, value]: [Option<Arc<Declared>>; 2],
+    ) -> Result<TablePlan, SendError> {
+        let mut own = options.clone();
+        for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
+            if let (Made::Column(name), Some(_)) = (&*made, declared) {
+                *made = Made::Object(vec![name.clone()]);
+            }
+        }
+        if let Some(fields) = value
+            .as_ref()
+            .and_then(|it| it.fields())
+            .filter(|_| own.value == Made::Rest || own.value == Made::RestAndKey)
+        {
+            let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
+            let names: Vec<_> =
+                schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
+            own.value = if names.is_empty() { own.value } else { Made::Object(names) };
+        }
+        let mut plan = TablePlan::new(schema, &own)?;
+        plan.only_timestamp.take_if(|_| schema.fields().iter().any(|it| it.metadata().contains_key(HAS_TIMESTAMP)));
+        plan.is_declared = key.is_some() || value.is_some();
+        for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
+        {
+            if let (Recipe::Object(object), Some(declared)) = (&*recipe, declared) {
+                let columns: Vec<_> =
+                    object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
+                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, Made::Column(_)));
+                *recipe = Recipe::Schema(Box::new(rows));
+            }
+        }
+        [plan.has_key_id, plan.has_schema_id] =
+            [key, value].map(|it| it.is_some_and(|it| it.needs_id() || !it.prefix().is_empty()));
+        Ok(plan)
+    }
+
+    /// Returns the first row that gets no record, with the reason. Nothing is sent.
+    ///
+    /// # Errors
+    /// [`SendError::Invalid`] if the batches cannot be read.
+    pub fn first_misfit(
+        &self,
+        batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
+    ) -> Result<Option<(u64, String)>, SendError> {
+        let (mut before, mut found) = (0, None);
+        while found.is_none()
+            && let Some(batch) = batches.next()
+        {
+            let checked = batch.and_then(|batch| {
+                let each = self.each_record(&batch, "", |row, made| {
+                    found = found.take().or_else(|| Some((before + row as u64, made.err()?.to_string())));
+                });
+                before += batch.num_rows() as u64;
+                each
+            });
+            checked.map_err(|error| SendError::Invalid(error.to_string()))?;
+        }
+        Ok(found)
+    }
+
+    /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is inferred from
+    /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
+    /// `first` has the first rows, which show the columns without values.
+    ///
+    /// This is the only way into inference, whose results are frozen: a case that a declared schema solves gets no rule there.
+    ///
+    /// # Errors
+    /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
+    pub fn inferred<'a>(
+        self,
+        kind: SchemaType,
+        (schema, first): (&'a Schema, Option<&'a RecordBatch>),
+        registry: &'a RegistryClient,
+        source: &'a SharedSource,
+    ) -> BoxFuture<'a, Result<TablePlan, SendError>> {
+        Box::pin(async move {
+            let topic = source.topic();
+            let (indexes, alone) = match &self.value {
+                Recipe::Column(index) => (vec![*index], true),
+                Recipe::Object(object) => (object.columns.clone(), false),
+                Recipe::Null | Recipe::Schema(_) => return Ok(self),
+            };
+            let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
+            // A table without rows and without types, such as an empty list, says nothing about a schema.
+            if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
+                return Ok(self);
+            }
+            for (at, name) in names_in_value(&fields).into_iter().enumerate() {
+                // Only JSON allows a point in a name, and a schema that has such a property keeps it.
+                let is_renamed = name != *fields[at].name();
+                if is_renamed
+                    && !(kind == SchemaType::Json
+                        && json_schema::has_property(registry, topic, fields[at].name()).await?)
+                {
+                    fields[at].set_name(name);
+                }
+                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[at])) {
+                    fields[at] = given::with_first_cells(&fields[at], cells);
+                }
+            }
+            let (untyped, declaration) = (fields.iter().find_map(marks::warning), given::declaration(&fields));
+            let recipe = async {
+                let written =
+                    written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
+                let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
+                Ok::<_, SendError>(match kind {
+                    SchemaType::Avro => {
+                        Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?))
+                    }
+                    SchemaType::Json => {
+                        let json = json_recipe("value", &columns)?;
+                        let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
+                        let framing = json_schema::framing(registry, topic, &fields, alone).await?;
+                        Recipe::Object(Box::new(json.with_schema(framing)))
+                    }
+                    SchemaType::Protobuf => {
+                        let newest = Box::pin(newest_messages(source.clone()));
+                        Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
+                    }
+                })
+            };
+            match recipe.await {
+                Ok(value) => Ok(TablePlan { value, has_schema_id: true, untyped, ..self }),
+                Err(SendError::Invalid(problem)) => Err(SendError::Invalid(format!("{problem}. {declaration}"))),
+                Err(SendError::Registry(RegistryError::Refused { url, code: code @ (409 | 40901), message })) => {
+                    Err(RegistryError::Refused { url, code, message: format!("{message}. {declaration}") }.into())
+                }
+                Err(error) => Err(error),
+            }
+        })
+    }
+}

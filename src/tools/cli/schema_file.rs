@@ -1,0 +1,51 @@
+//! The option `--schema FILE` of `strandline load` and `strandline produce`.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use strandline_client::Connector;
+use strandline_codecs::declared::{Declaration, Declared};
+use strandline_registry::client::RegistryClient;
+
+use super::Failure;
+use super::connect::Connect;
+
+#[derive(Debug, Args)]
+pub(super) struct SchemaFile {
+    /// A file with the schema of the values: Avro, Protobuf or JSON Schema. It is registered, and each value must fit it
+    #[arg(long, value_name = "FILE")]
+    schema: Option<PathBuf>,
+    /// The format of the values; json is checked against a JSON Schema without a registry [default: that of --schema]
+    #[arg(long, requires = "schema", value_parser = ["json", "json-schema", "avro", "protobuf"], value_name = "FORMAT")]
+    value_format: Option<String>,
+    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    #[arg(long, requires = "schema", value_name = "URL")]
+    schema_registry: Option<String>,
+}
+
+impl SchemaFile {
+    /// Reads and compiles the schema, if there is one.
+    pub(super) fn read(&self) -> Result<Option<Arc<Declared>>, Failure> {
+        let Some(path) = &self.schema else { return Ok(None) };
+        let declared = std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| {
+            let text = text.trim_start_matches('\u{feff}').to_owned();
+            Declared::new(Declaration { text, format: self.value_format.clone(), ..Declaration::default() })
+        });
+        Ok(Some(Arc::new(declared.map_err(|problem| format!("{}: {problem}", path.display()))?)))
+    }
+
+    /// Registers the schema for the values of a topic, unless they are plain JSON.
+    pub(super) async fn register(
+        &self,
+        declared: Option<&Declared>,
+        topic: &str,
+        (connect, connector): (&Connect, &Connector),
+    ) -> Result<(), Failure> {
+        let Some(declared) = declared.filter(|it| it.needs_id()) else { return Ok(()) };
+        let settings = connect.registry(self.schema_registry.as_deref())?;
+        let settings = settings.ok_or("--schema needs a schema registry: name it with --schema-registry URL")?;
+        let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
+        Ok(declared.register(&registry, (topic, false)).await?)
+    }
+}

@@ -1,0 +1,408 @@
+"""A declared schema decides: it is registered once, and a value is converted exactly or refused."""
+
+import asyncio
+import dataclasses
+import datetime as dt
+import enum
+import json
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Annotated, Any, Literal
+from uuid import UUID
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pydantic
+import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+import strandline as sl
+from support.schemas import Subject, avro, logical, record
+
+FORMATS: list[Any] = ["json", "json-schema", "avro", "protobuf"]
+UTC = dt.timezone.utc
+NOON = dt.datetime(2026, 1, 1, 12, tzinfo=UTC)
+New = Callable[[], Subject]
+
+
+class Order(pydantic.BaseModel):
+    item: str
+    count: int = 1
+    tip: float | None = None
+
+
+@dataclasses.dataclass
+class Line:
+    item: str
+    count: int = 1
+    tip: float | None = None
+
+
+ARROW = pa.schema([pa.field("item", pa.string(), False), ("count", pa.int64()), ("tip", pa.float64())])
+AVRO = record("Order", item="string", count=("long", 1), tip=(["null", "double"], None))
+PROTO = 'syntax = "proto3"; message Order { string item = 1; int64 count = 2; optional double tip = 3; }'
+PROPERTIES = {
+    "item": {"type": "string"},
+    "count": {"type": "integer", "minimum": 0},
+    "tip": {"type": ["number", "null"]},
+}
+JSON_SCHEMA = {"type": "object", "properties": PROPERTIES, "required": ["item"], "additionalProperties": False}
+DECLARATIONS = [(schema, form) for schema in (Order, Line, ARROW) for form in FORMATS]
+DECLARATIONS += [(it, None) for it in (json.dumps(AVRO), AVRO, PROTO, json.dumps(JSON_SCHEMA))]
+
+
+def values(topic: Subject, column: str = "value") -> list[bytes]:
+    topic.producer.flush()
+    return list(topic.scan("binary").to_pyarrow()[column].to_pylist())
+
+
+def versions(topic: Subject) -> Any:
+    return topic.ask("GET", f"/subjects/{topic.name}/versions")
+
+
+@pytest.mark.parametrize(("schema", "form"), DECLARATIONS)
+def test_each_way_of_sending_writes_the_same_bytes_under_one_version(topic: Subject, schema: Any, form: Any) -> None:
+    row, options = {"tip": 2, "item": "tea", "count": 3.0}, {"schema": schema, "value_format": form}
+    for value in (row, Order(item="tea", count=3, tip=2), Line("tea", 3, 2)):
+        topic.producer.send(topic.topic, value, **options)
+    tables: list[Any] = [
+        [row],
+        [Line("tea", 3, 2)],
+        pa.Table.from_pylist([row]),
+        pl.DataFrame([row]),
+        pd.DataFrame([row]),
+    ]
+    for table in tables:
+        assert topic.producer.send_table(topic.topic, table, **options).failed == []
+    assert len({it.replace(b"2.0", b"2") for it in values(topic)}) == 1
+    assert topic.rows("json" if form == "json" else "schema") == [{"item": "tea", "count": 3, "tip": 2.0}] * 8
+    assert versions(topic) == [1] or form == "json"
+
+
+@pytest.mark.parametrize(("schema", "form"), DECLARATIONS)
+def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject, schema: Any, form: Any) -> None:
+    options = {"schema": schema, "value_format": form}
+    wanted = r"field count is 7\.5: it must be (null or )?(long|int64|integer)"
+    with pytest.raises(ValueError, match=wanted):
+        topic.producer.send(topic.topic, {"item": "tea", "count": 7.5}, **options)
+    with pytest.raises(ValueError, match=r"field note is \"hot\", and \w+ has no such field"):
+        topic.producer.send(topic.topic, {"item": "tea", "note": "hot"}, **options)
+    rows = [{"item": "tea", "count": 5}, {"item": "tea", "count": 7.5}]
+    tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
+    for table in tables:
+        sent = topic.producer.send_table(topic.topic, table, **options)
+        [(row, error)] = sent.failed
+        assert (sent.rows, row) == (1, 1)
+        assert re.search(f"row 1: {wanted}", str(error))
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_field_that_is_missing_gets_its_default_or_is_refused(topic: Subject, form: Any) -> None:
+    topic.producer.send(topic.topic, {"item": "tea"}, schema=Order, value_format=form).result()
+    assert topic.rows("json" if form == "json" else "schema") == [{"item": "tea", "count": 1, "tip": None}]
+    for row, problem in [({}, "item is missing"), ({"item": None}, "item is null")]:
+        with pytest.raises(ValueError, match=f"field {problem}: it must be string"):
+            topic.producer.send(topic.topic, row, schema=Order, value_format=form)
+
+
+MICROS, CENTS = logical("long", "timestamp-micros"), logical("bytes", "decimal", precision=6, scale=2)
+ID = UUID(int=7)
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "written"),
+    [
+        ("double", 2, 2.0),
+        ("double", Decimal("9.99"), 9.99),
+        ("float", 0.5, 0.5),
+        ("int", np.int8(3), 3),
+        ("long", Decimal("3.00"), 3),
+        ("string", ID, str(ID)),
+        ("bytes", "é", "é".encode()),
+        (CENTS, 2.5, Decimal("2.50")),
+        (MICROS, "2026-01-01 13:00+01:00", NOON),
+        (MICROS, NOON.replace(tzinfo=None), NOON),
+        (MICROS, pd.Timestamp(NOON).tz_convert("Asia/Tokyo"), NOON),
+        (MICROS, np.datetime64("2026-01-01T12:00", "ns"), NOON),
+        (MICROS, 1_767_268_800_000_000, NOON),
+        (logical("int", "date"), dt.datetime(1969, 1, 1), dt.date(1969, 1, 1)),
+        (logical("long", "time-micros"), "12:30:00.5", dt.time(12, 30, 0, 500_000)),
+        (["null", "long"], float("nan"), None),
+        (["null", "long"], pd.NA, None),
+        (["double", "long"], 2, ("long", 2)),
+        ({"type": "array", "items": "float"}, np.array([0.5], "f4"), [0.5]),
+        ({"type": "map", "values": "long"}, {7: 1}, {"7": 1}),
+        ({"type": "map", "values": "long"}, [("a", 1)], {"a": 1}),
+    ],
+)
+def test_a_value_is_converted_if_that_is_exact(topic: Subject, kind: Any, given: Any, written: Any) -> None:
+    schema = record("R", a=kind)
+    topic.producer.send(topic.topic, {"a": given}, schema=schema)
+    assert values(topic)[0][5:] == avro(schema, {"a": written})
+
+
+@pytest.mark.parametrize(
+    ("kind", "given"),
+    [
+        ("double", 2**53 + 1),
+        ("double", Decimal("0.12345678901234567891")),
+        ("double", "2"),
+        ("float", 0.1 + 0.2),
+        ("int", 2**31),
+        ("long", 2**200),
+        ("long", True),
+        ("long", float("nan")),
+        ("boolean", 1),
+        ("string", 5),
+        ("string", b"a"),
+        ("string", "\ud83d"),
+        ("string", object()),
+        (CENTS, Decimal("2.505")),
+        (CENTS, 10_000),
+        (MICROS, 1_767_268_800_000),
+        (MICROS, pd.Timestamp(1)),
+        (logical("long", "timestamp-millis"), NOON.replace(microsecond=1)),
+        (logical("int", "date"), NOON),
+        ({"type": "enum", "name": "E", "symbols": ["A"]}, "B"),
+        ({"type": "fixed", "name": "F", "size": 2}, b"a"),
+        ({"type": "array", "items": "long"}, {"a": 1}),
+    ],
+)
+def test_a_value_that_would_change_is_refused(topic: Subject, kind: Any, given: Any) -> None:
+    with pytest.raises(ValueError, match=r"field a is .*: it must be "):
+        topic.producer.send(topic.topic, {"a": given}, schema=record("R", a=kind))
+
+
+def test_epoch_milliseconds_fail_in_a_field_of_microseconds_without_a_declaration_too(topic: Subject) -> None:
+    topic.register(record("R", at=MICROS))
+    rows = [{"at": 1_767_268_800_000}, {"at": 1_767_268_800_000_000}]
+    tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
+    for table in tables:
+        [(row, error)] = topic.producer.send_table(topic.topic, table, value_format="avro").failed
+        assert (row, "look like milliseconds" in str(error)) == (0, True)
+    assert topic.rows() == [{"at": NOON}] * 2
+
+
+class Size(enum.Enum):
+    SMALL = "small"
+
+
+class Everything(pydantic.BaseModel):
+    id: UUID
+    at: dt.datetime
+    day: dt.date
+    time: dt.time
+    price: Annotated[Decimal, pydantic.Field(max_digits=6, decimal_places=2)]
+    raw: bytes
+    size: Size = Size.SMALL
+    state: Literal["new", "paid"] | None = "new"
+    first: Order
+    lines: list[Order] = pydantic.Field(default_factory=list)
+    counts: dict[str, int]
+
+
+@pytest.mark.parametrize("form", FORMATS[:3])
+def test_a_model_is_read_back_with_its_types(topic: Subject, form: Any) -> None:
+    plain = {"at": NOON, "day": NOON.date(), "time": NOON.time(), "price": Decimal("2.50"), "raw": b"\xff"}
+    tea = {"item": "tea", "count": 1, "tip": None}
+    model = Everything.model_validate({**plain, "id": ID, "first": tea, "lines": [tea], "counts": {"a": 1}})
+    topic.producer.send(topic.topic, model, schema=Everything, value_format=form).result()
+    nested = {"first": tea, "lines": [tea], "counts": [("a", 1)]}
+    expected = [{**plain, **nested, "id": str(ID), "size": "small", "state": "new"}]
+    assert topic.rows("json" if form == "json" else "schema", schema=Everything) == expected
+    assert form == "json" or topic.rows() == expected
+
+
+@dataclasses.dataclass
+class Placed:
+    id: int
+
+
+@dataclasses.dataclass
+class Cancelled:
+    id: int
+
+
+@dataclasses.dataclass
+class Event:
+    what: Placed | Cancelled
+
+
+def test_the_class_of_an_object_chooses_the_branch_of_a_union(topic: Subject) -> None:
+    options: dict[str, Any] = {"schema": Event, "value_format": "avro"}
+    topic.producer.send_table(topic.topic, [Event(Cancelled(1)), {"what": {"Cancelled": {"id": 1}}}], **options)
+    topic.producer.send_table(topic.topic, topic.scan(columns=["what"]), **options)
+    assert topic.rows() == [{"what": {"Placed": None, "Cancelled": {"id": 1}}}] * 4
+
+
+def test_a_value_that_contains_itself_is_refused(topic: Subject) -> None:
+    node: dict[str, Any] = {}
+    node["next"] = node
+    with pytest.raises(ValueError, match="contains itself"):
+        topic.producer.send(topic.topic, node, schema=record("Node", next=["null", "Node"]))
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"schema": 5}, "schema is int: it must be a schema of Arrow"),
+        ({"schema": "{"}, "not valid Avro"),
+        ({"schema": AVRO, "value_format": "protobuf"}, "the schema is in Avro"),
+        ({"schema": AVRO, "value_format": "json"}, "the schema is in Avro"),
+        ({"schema": Order, "value_format": "xml"}, 'value_format is "xml"'),
+        ({"schema": Everything, "value_format": "protobuf"}, "field day has the type date32, which Protobuf lacks"),
+        ({"schema": dataclasses.make_dataclass("D", [("a", dict)])}, "field a is <class 'dict'>"),
+    ],
+)
+def test_a_wrong_declaration_is_named(topic: Subject, options: dict[str, Any], problem: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=problem):
+        topic.producer.send(topic.topic, {"item": "tea"}, **options)
+    assert "error_code" in versions(topic)
+
+
+def test_keys_have_a_subject_of_their_own(topic: Subject) -> None:
+    options: dict[str, Any] = {"key_schema": {"item": pa.string()}, "key_format": "avro", "schema": AVRO}
+    topic.producer.send(topic.topic, {"item": "tea"}, {"item": "tea"}, **options)
+    topic.producer.send(topic.topic, None, {"item": "tea"}, key_format="avro", schema=AVRO)
+    tables: list[Any] = [[{"item": "tea"}], pa.table({"item": ["tea"]})]
+    for table in tables:
+        topic.producer.send_table(topic.topic, table, key="item", **options)
+        topic.producer.send_table(topic.topic, table, key=["item"], key_format="avro", schema=AVRO)
+    assert len(set(values(topic, "key"))) == 1
+    rows = topic.scan(key_format="schema").to_pyarrow().select(["key", "item"]).to_pylist()
+    assert rows == [{"key": {"item": "tea"}, "item": item} for item in ("tea", None, "tea", "tea", "tea", "tea")]
+    assert topic.ask("GET", f"/subjects/{topic.topic}-key/versions") == [1]
+
+
+@pytest.mark.parametrize("convert", [list, pa.Table.from_pylist])
+def test_a_column_that_the_schema_names_stays_in_the_value(topic: Subject, convert: Any) -> None:
+    now = dt.datetime.now(UTC).replace(microsecond=1)
+    rows = convert([{"id": 7, "at": now, "gone": gone, "p": 0} for gone in (False, True)])
+    schema = pa.schema({"id": pa.int32(), "at": pa.timestamp("us", "UTC")})
+    uses: dict[str, Any] = {
+        "key": "id",
+        "key_format": "text",
+        "timestamp": "at",
+        "tombstones": "gone",
+        "partition": "p",
+    }
+    assert topic.producer.send_table(topic.topic, rows, schema=schema, value_format="avro", **uses).rows == 2
+    assert topic.rows() == [{"id": 7, "at": now}, {"id": None, "at": None}]
+    assert values(topic, "key") == [b"7"] * 2
+
+
+def test_send_uses_the_latest_schema_of_its_topic(topic: Subject) -> None:
+    with pytest.raises(ValueError, match="no schema in Avro") as refusal:
+        topic.producer.send(topic.topic, {"item": "tea"}, value_format="avro")
+    pasted = eval(f"dict({str(refusal.value).partition('Declare it: ')[2]})", {"pa": pa})
+    topic.producer.send(topic.topic, {"item": "tea"}, value_format="avro", **pasted)
+    topic.producer.send(topic.topic, {"item": "cake"}, value_format="avro")
+    topic.register(record(topic.topic, item=["null", "string"], tip=(["null", "double"], None)))
+    topic.producer.send(topic.topic, {"item": "soup", "tip": 1}, value_format="avro").result()
+    assert [(it["item"], it["tip"]) for it in topic.rows()] == [("tea", None), ("cake", None), ("soup", 1.0)]
+
+
+def test_a_refusal_of_inference_ends_with_a_declaration(new: New) -> None:
+    row = {"a": 1, "at": NOON, "b": {"c": [1.5], "d": True}, "e": Decimal("1.5"), "f": b"x", "g": None}
+    known, other = new(), new()
+    known.register(record("R", a="string"))
+    with pytest.raises(sl.errors.SchemaRegistryError) as refusal:
+        known.producer.send_table(known.topic, [row], value_format="avro")
+    pasted = eval(f"dict({re.findall(r'(schema=pa.*}[)])', str(refusal.value))[0]})", {"pa": pa})
+    other.producer.send_table(other.topic, [row], value_format="avro", **pasted)
+    assert other.rows() == [row]
+
+
+def test_a_client_that_may_not_register_looks_its_schema_up(topic: Subject) -> None:
+    registry = {"url": topic.cluster.schema_registry_url, "auto.register.schemas": "false"}
+    with sl.connect(topic.cluster.bootstrap_servers, schema_registry=registry) as client, client.producer() as producer:
+        with pytest.raises(sl.errors.SchemaRegistryError, match="not found"):
+            producer.send(topic.topic, {"item": "tea"}, schema=AVRO)
+        number = topic.register(AVRO)
+        producer.send(topic.topic, {"item": "tea"}, schema=AVRO)
+    assert values(topic)[0][1:5] == number.to_bytes(4, "big")
+
+
+def test_a_generated_class_is_written_as_confluents_serializer_writes_it(topic: Subject) -> None:
+    pool = descriptor_pool.DescriptorPool()
+    money = descriptor_pb2.FileDescriptorProto(name="money.proto", package="shop", syntax="proto3")
+    money.message_type.add(name="Money").field.add(name="cents", number=1, type=3, label=1)
+    file = descriptor_pb2.FileDescriptorProto(name="sale.proto", syntax="proto3", dependency=["money.proto"])
+    file.message_type.add(name="First")
+    sale = file.message_type.add(name="Outer").nested_type.add(name="Sale")
+    sale.field.add(name="price", number=1, type=11, label=1, type_name=".shop.Money")
+    pool.Add(money)
+    pool.Add(file)
+    Sale = message_factory.GetMessageClass(pool.FindMessageTypeByName("Outer.Sale"))  # noqa: N806
+    message = Sale(price={"cents": 5})
+    for value in (message, {"price": {"cents": 5}}, {"price": message.price}):
+        topic.producer.send(topic.topic, value, schema=Sale)
+    topic.producer.send_table(topic.topic, [message], schema=Sale)
+    context = SerializationContext(topic.topic, MessageField.VALUE)
+    registry = SchemaRegistryClient({"url": topic.cluster.schema_registry_url})
+    assert values(topic) == [ProtobufSerializer(Sale, registry)(message, context)] * 4
+    assert ProtobufDeserializer(Sale)(values(topic)[0], context) == message
+    assert (versions(topic), topic.rows()) == ([1], [{"price": {"cents": 5}}] * 4)
+
+
+def test_a_json_schema_checks_its_conditions(topic: Subject) -> None:
+    with pytest.raises(ValueError, match=r'count: -1 does not fit "minimum"'):
+        topic.producer.send(topic.topic, {"item": "tea", "count": -1}, schema=JSON_SCHEMA, value_format="json")
+
+
+def test_the_async_producer_takes_the_same_arguments(topic: Subject) -> None:
+    async def main() -> None:
+        async with topic.cluster.async_producer() as producer:
+            await producer.send_table(topic.topic, [Line("tea")], schema=Line, value_format="protobuf")
+            await producer.send(topic.topic, Line("tea"), schema=Line, value_format="protobuf")
+
+    asyncio.run(main())
+    assert topic.rows() == [{"item": "tea", "count": 1, "tip": None}] * 2
+
+
+@dataclasses.dataclass
+class Sale:
+    amount: float | None
+
+
+@dataclasses.dataclass
+class Total:
+    total: float | None
+
+
+@pytest.mark.parametrize("form", FORMATS[1:])
+def test_each_output_of_a_pipeline_keeps_its_declared_schema(new: New, form: Any) -> None:
+    source, sums, counts = new(), new(), new()
+    queries = {
+        sums.topic: "SELECT amount AS total FROM sales",
+        counts.topic: "SELECT (amount IS NOT NULL)::int AS n FROM sales",
+    }
+    schemas = {sums.topic: Total, counts.topic: {"n": pa.int32()}}
+    inputs = {"sales": sl.rows(source.topic)}
+    pipeline = source.cluster.pipeline(sums.topic, queries, inputs=inputs, value_format=form, output_schema=schemas)
+    for amount in (None, 5, 7.5):
+        source.send_json({"amount": amount})
+        pipeline.run(until="latest")
+    assert (sums.rows(), versions(sums)) == ([{"total": it} for it in (None, 5.0, 7.5)], [1])
+    assert (counts.rows(), versions(counts)) == ([{"n": it} for it in (0, 1, 1)], [1])
+
+
+def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None:
+    def applied(query: str, schema: Any = None) -> Any:
+        pipeline = sl.Pipeline(None, "p", query, inputs="sales", output="out", output_schema=schema)
+        return pipeline.apply({"sales": pa.table({"amount": [5, 7]})}, frame="pyarrow", check=False)
+
+    total = "SELECT sum(amount) AS total FROM sales"
+    assert applied(total).schema == pa.schema({"total": pa.int64()})
+    assert applied(total, Total).schema == pa.schema({"total": pa.float64()})
+    assert applied(f"SELECT sum(amount) + {2**63} AS total FROM sales")["total"].to_pylist() == [2**63 + 12]
+    with pytest.raises(sl.errors.PipelineError, match=r'row 0 .* field total is "12": it must be number'):
+        applied("SELECT sum(amount)::varchar AS total FROM sales", Total)
+    rows = sl.Pipeline(None, "p", "FROM sales", inputs={"sales": sl.rows("sales", schema=Sale)}, output="out")
+    assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()

@@ -1,0 +1,159 @@
+"""The encoder of objects writes what fastavro, protobuf and the encoder of frames write, for random schemas and values."""
+
+import datetime as dt
+import itertools
+import json
+import random
+import struct
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+from support.schemas import Subject, avro, logical, record, seeds
+
+EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+Make = Callable[[], Any]
+_NAMES = itertools.count()
+
+
+def scalars(draw: random.Random) -> dict[str, tuple[pa.DataType, Make]]:
+    """Return the column and a source of values for each kind that Avro and Protobuf share."""
+
+    def integer(bits: int, is_signed: bool = True) -> Make:
+        least = -(2 ** (bits - 1)) * is_signed
+        return lambda: draw.choice([0, least, least + 2**bits - 1, least + draw.getrandbits(bits), draw.getrandbits(8)])
+
+    return {
+        "bool": (pa.bool_(), lambda: draw.random() < 0.5),
+        **dict.fromkeys(["int32", "sint32", "sfixed32"], (pa.int32(), integer(32))),
+        **dict.fromkeys(["int64", "sint64", "sfixed64"], (pa.int64(), integer(64))),
+        **dict.fromkeys(["uint32", "fixed32"], (pa.uint32(), integer(32, False))),
+        **dict.fromkeys(["uint64", "fixed64"], (pa.uint64(), integer(64, False))),
+        "float": (pa.float32(), lambda: struct.unpack("f", struct.pack("f", draw.uniform(-9, 9)))[0]),
+        "double": (pa.float64(), lambda: draw.choice([draw.uniform(-1e9, 1e9), -0.0, float("inf")])),
+        "string": (pa.string(), lambda: "".join(draw.choices("aé😀\0", k=draw.choice([0, 3, 200])))),
+        "bytes": (pa.binary(), lambda: draw.randbytes(draw.choice([0, 3, 200]))),
+        "google.protobuf.Timestamp": (
+            pa.timestamp("us", "UTC"),
+            lambda: EPOCH + dt.timedelta(microseconds=draw.randint(-(10**15), 10**16)),
+        ),
+    }
+
+
+def nested(draw: random.Random, kinds: dict[str, tuple[Any, pa.DataType, Make]]) -> tuple[pa.DataType, Make]:
+    """Return the column and the values of a record. The names of each value have another order."""
+
+    def make() -> dict[str, Any]:
+        return {name: kinds[name][2]() for name in draw.sample([*kinds], len(kinds))}
+
+    return pa.struct({name: column for name, (_, column, _) in kinds.items()}), make
+
+
+def avro_type(draw: random.Random, depth: int, choice: str = "") -> tuple[Any, pa.DataType, Make]:
+    choice = choice or draw.choice(["single"] * 3 + ["record", "array", "map", "union"] * (depth > 0))
+    if choice == "record":
+        fields = {f"f{at}": avro_type(draw, depth - 1) for at in range(draw.randint(1, 5))}
+        return record(f"R{next(_NAMES)}", **{name: it[0] for name, it in fields.items()}), *nested(draw, fields)
+    if choice != "single":
+        kind, column, make = avro_type(draw, depth - 1, draw.choice(["single", "record"]) if choice == "union" else "")
+        if choice == "union":
+            return draw.sample(["null", kind], 2), column, lambda: draw.choice([None, make()])
+        if choice == "array":
+            return (
+                {"type": "array", "items": kind},
+                pa.list_(column),
+                lambda: [make() for _ in range(draw.choice([0, 2]))],
+            )
+        entries = lambda: {f"k{at}": make() for at in range(draw.choice([0, 2]))}  # noqa: E731
+        return {"type": "map", "values": kind}, pa.map_(pa.string(), column), entries
+    shared = scalars(draw)
+    singles: list[tuple[Any, pa.DataType, Make]] = [
+        *((it, *shared[it]) for it in ("float", "double", "string", "bytes")),
+        *((kind, *shared[it]) for kind, it in [("boolean", "bool"), ("int", "int32"), ("long", "int64")]),
+        (logical("long", "timestamp-micros"), *shared["google.protobuf.Timestamp"]),
+        (logical("int", "date"), pa.date32(), lambda: dt.date.fromordinal(draw.randint(1, 3_000_000))),
+        (logical("long", "time-micros"), pa.time64("us"), lambda: shared["google.protobuf.Timestamp"][1]().time()),
+        (
+            logical("bytes", "decimal", precision=20, scale=3),
+            pa.decimal128(20, 3),
+            lambda: Decimal(draw.randint(-(10**19), 10**19) // 10 ** draw.randint(0, 18) | 1).scaleb(-3),
+        ),
+        ({"type": "enum", "name": f"E{next(_NAMES)}", "symbols": ["A", "B"]}, pa.string(), lambda: draw.choice("AB")),
+        ({"type": "fixed", "name": f"F{next(_NAMES)}", "size": 3}, pa.binary(3), lambda: draw.randbytes(3)),
+    ]
+    return draw.choice(singles)
+
+
+def message_type(draw: random.Random, depth: int, messages: list[str]) -> tuple[str, pa.DataType, Make]:
+    """Add a message after those of its fields."""
+
+    def field() -> tuple[str, pa.DataType, Make]:
+        name, (column, make) = draw.choice([*scalars(draw).items()])
+        if depth > 0 and draw.random() < 0.3:
+            name, column, make = message_type(draw, depth - 1, messages)
+        return draw.choice(
+            [
+                (name, column, make),
+                (f"optional {name}", column, lambda: draw.choice([None, make()])),
+                (f"repeated {name}", pa.list_(column), lambda: [make() for _ in range(draw.choice([0, 3]))]),
+                (f"map<sint32, {name}>", pa.map_(pa.int32(), column), lambda: {-1: make(), 5: make()}),
+            ]
+        )
+
+    fields, name = {f"f{at}": field() for at in range(draw.randint(1, 5))}, f"M{next(_NAMES)}"
+    lines = [f"{kind} {own} = {1 + 9 * at};" for at, (own, (kind, _, _)) in enumerate(fields.items())]
+    messages.append(f"message {name} {{ {' '.join(lines)} }}")
+    return name, *nested(draw, fields)
+
+
+def written(topic: Subject, schema: str, form: Any, rows: list[Any], column: pa.DataType) -> list[bytes]:
+    """Return the values of rows, which are the same from objects and from a frame, with and without a declaration."""
+    frame = pa.Table.from_struct_array(pa.array(rows, column))
+    for row in rows:
+        topic.producer.send(topic.topic, row, schema=schema)
+    tables: list[tuple[Any, Any]] = [(rows, schema), (frame, schema), (frame, None)]
+    for table, declared in tables:
+        assert topic.producer.send_table(topic.topic, table, value_format=form, schema=declared).failed == []
+    values = topic.scan("binary").to_pyarrow()["value"].to_pylist()
+    assert values == values[: len(rows)] * 4
+    return list(values[: len(rows)])
+
+
+@pytest.mark.parametrize("seed", seeds(20))
+def test_avro_has_the_bytes_of_fastavro(topic: Subject, seed: int) -> None:
+    schema, column, make = avro_type(random.Random(seed), 3, "record")
+    rows = [make() for _ in range(5)]
+    values = written(topic, json.dumps(schema), "avro", rows, column)
+    assert [it[5:] for it in values] == [avro(schema, row) for row in rows]
+
+
+def filled(message: Any, value: Any) -> Any:
+    """Set the fields of a message through the library of Protobuf."""
+    if isinstance(value, dt.datetime):
+        message.FromDatetime(value)
+        return message
+    message.SetInParent()
+    for name, part in ((name, part) for name, part in value.items() if part is not None):
+        own, kind = getattr(message, name), message.DESCRIPTOR.fields_by_name[name].message_type
+        if isinstance(part, list):
+            for item in part:
+                filled(own.add(), item) if kind else own.append(item)
+        elif kind and kind.GetOptions().map_entry:
+            for key, item in part.items():
+                filled(own[key], item) if kind.fields[1].message_type else own.update({key: item})
+        else:
+            filled(own, part) if kind else setattr(message, name, part)
+    return message
+
+
+@pytest.mark.parametrize("seed", seeds(20))
+def test_protobuf_reads_the_messages_that_it_would_write(topic: Subject, seed: int) -> None:
+    messages: list[str] = []
+    name, column, make = message_type(random.Random(seed), 2, messages)
+    schema = "\n".join(['syntax = "proto3";', 'import "google/protobuf/timestamp.proto";', *reversed(messages)])
+    rows = [make() for _ in range(5)]
+    values, kind = written(topic, schema, "protobuf", rows, column), topic.message(name)
+    assert [kind.FromString(it[6:]) for it in values] == [filled(kind(), row) for row in rows]
