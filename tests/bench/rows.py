@@ -155,6 +155,9 @@ SCHEMA_ROWS = [
     ("JSON Schema to polars, million rows/s", "strandline", "json"),
     ("the same, two columns", "strandline", "json two"),
     ("polars to Avro, million rows/s", "strandline", "sent"),
+    ("`send` of a dict as JSON, million/s of CPU", "strandline", "send json"),
+    ("the same as Avro, beside the serializer alone", "strandline", "send avro"),
+    ("the same as Protobuf", "strandline", "send protobuf"),
     ("registry with 10,000 schemas: start of the broker to the first answer, ms", "strandline", "start"),
     ("the same: a schema by its id, ms", "strandline", "lookup"),
 ]

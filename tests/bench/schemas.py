@@ -1,16 +1,18 @@
 """How fast topics with schemas become tables, beside confluent-kafka's deserializers. Prints lines of JSON.
 
 schemas.py [COUNT] [RUNS]    records with ten fields, by default a million, in one partition of a local cluster
+schemas.py send [RUNS]       only the figures of `send`
 
 | figure | what it is |
 |---|---|
 | `avro`, `protobuf`, `json` | million records of each kind to a polars frame, a second |
 | `avro two` and so on | the same with two columns |
 | `sent` | million rows of a frame as Avro, a second |
+| `send json`, `send avro`, `send protobuf` | million dicts that `send` takes in a second of processor time |
 | `start`, `lookup` | milliseconds until a registry with ten thousand schemas answers, and of a schema by its id |
 
 Each has the client after it: `strandline`, or `confluent` for the usual loop: consumer, deserializer, and
-`pl.DataFrame(rows)`.
+`pl.DataFrame(rows)`. For `send` it is the serializer alone, without its producer.
 """
 
 import json
@@ -19,7 +21,7 @@ import tempfile
 import time
 import timeit
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from urllib.request import Request, urlopen
 
@@ -47,6 +49,9 @@ KINDS = {
     "count": ("int", "integer", 5),
     "weight": ("float", "number", 2),
 }
+FIELDS = [{"name": name, "type": avro} for name, (avro, _, _) in KINDS.items()]
+AVRO = json.dumps({"type": "record", "name": "Order", "fields": FIELDS})
+SENDS = 100_000
 CITIES = ["Houston", "Frankfurt am Main", "Paris", "Ho Chi Minh City"]
 
 
@@ -67,6 +72,7 @@ def rows(count: int) -> list[dict[str, Any]]:
     ]  # fmt: skip
 
 
+@cache
 def protobuf() -> Any:
     """Return the class of an order."""
     file = descriptor_pb2.FileDescriptorProto(name="order.proto", syntax="proto3")
@@ -79,10 +85,9 @@ def protobuf() -> Any:
 
 def serializers(registry: SchemaRegistryClient) -> dict[str, Callable[[dict[str, Any]], Any]]:
     """Return a function for each kind that makes the bytes of a value."""
-    fields = [{"name": name, "type": avro} for name, (avro, _, _) in KINDS.items()]
     properties = {name: {"type": kind} for name, (_, kind, _) in KINDS.items()}
     order = protobuf()
-    avro = AvroSerializer(registry, json.dumps({"type": "record", "name": "Order", "fields": fields}))
+    avro = AvroSerializer(registry, AVRO)
     schema = JSONSerializer(json.dumps({"title": "Order", "type": "object", "properties": properties}), registry)
     proto = ProtobufSerializer(order, registry, {"use.deprecated.format": False})
     return {
@@ -144,6 +149,34 @@ def many_schemas(count: int, runs: int) -> Iterator[Figures]:
             yield {"start strandline": 1000 * started, "lookup strandline": 1000 * sorted(lookups)[100]}
 
 
+def sends(count: int, runs: int) -> Iterator[Figures]:
+    """Measure the thread that calls `send`, beside the serializers."""
+
+    def per_cpu(some: list[dict[str, Any]], run: Callable[[dict[str, Any]], object]) -> float:
+        run(some[0])
+        start = time.thread_time()
+        for row in some:
+            run(row)
+        return len(some) / (time.thread_time() - start) / 1e6
+
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        writers, some = serializers(SchemaRegistryClient({"url": cluster.schema_registry_url})), rows(count)
+        order = protobuf()
+        ours: dict[str, Callable[[dict[str, Any]], object]] = {
+            "json": lambda row: producer.send("plain", row),
+            "avro": lambda row: producer.send("avro", row, schema=AVRO),
+            "protobuf": lambda row: producer.send("protobuf", row, schema=order),
+        }
+        for _ in range(runs):
+            figures = {}
+            for kind, send in ours.items():
+                figures[f"send {kind} strandline"] = per_cpu(some, send)
+                producer.flush()
+            yield figures | {
+                f"send {it} confluent": per_cpu(some[: count // 10], writers[it]) for it in ("avro", "protobuf")
+            }
+
+
 def main(count: int = 1_000_000, runs: int = RUNS) -> Iterator[Figures]:
     """Measure all of it."""
     with sl.Cluster(schema_registry=True) as cluster:
@@ -174,9 +207,13 @@ def main(count: int = 1_000_000, runs: int = RUNS) -> Iterator[Figures]:
             sent = partial(producer.send_table, "sent", frame, value_format="avro")
             for _ in range(runs):
                 yield {"sent strandline": rate(count, sent)}
+    yield from sends(min(count, SENDS), runs)
     yield from many_schemas(10_000, runs)
 
 
 if __name__ == "__main__":
-    for figures in main(*map(int, sys.argv[1:])):
+    is_send = sys.argv[1:2] == ["send"]
+    for figures in (
+        sends(SENDS, int(sys.argv[2]) if sys.argv[2:] else RUNS) if is_send else main(*map(int, sys.argv[1:]))
+    ):
         print(json.dumps(figures))

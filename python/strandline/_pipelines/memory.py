@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.keyed import KeyedRows, identities
 from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE, visible
 from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.times import cast
 from strandline._pipelines.windows import moments
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class Memory:
         if column not in table.column_names or table[column].null_count == table.num_rows:
             return pa.chunked_array([pa.nulls(table.num_rows, kind)])
         try:
-            return table[column].cast(kind)
+            return cast(table[column], kind)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
             sentence = f"column {column!r} of {what} does not fit {kind}, its type in the schema of state {name!r}"
             raise PipelineError(f"{sentence}: {error}") from error

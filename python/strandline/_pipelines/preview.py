@@ -29,7 +29,7 @@ from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import last_state
 from strandline._pipelines.tables import KeptTable
-from strandline._pipelines.times import is_text, parse_times
+from strandline._pipelines.times import cast, is_text, parse_times
 from strandline._pipelines.windows import Call, Start
 from strandline._scans.arrays import replaced
 from strandline._scans.last_rows import last_of_each_key
@@ -144,7 +144,7 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
             parsed = parse_times(cells)
             cells = parsed if parsed.null_count == cells.null_count else cells
         try:
-            typed = typed.append_column(column, cells.cast(kind))
+            typed = typed.append_column(column, cast(cells, kind))
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
             raise PipelineError(f"column {column!r} of input {name!r} is {kind} in its schema: {error}") from error
     return typed

@@ -256,10 +256,10 @@ class Store:
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         try:
             sent = self._producer.send_table(topic, table, **options)
-        except (ValueError, errors.SchemaRegistryError) as error:
+        except (ValueError, errors.SchemaRegistryError) as refusal:
             # The argument has another name here.
-            error.args = tuple(
-                it.replace(" schema=pa.", " output_schema=pa.") if isinstance(it, str) else it for it in error.args
+            refusal.args = tuple(
+                it.replace(" schema=pa.", " output_schema=pa.") if isinstance(it, str) else it for it in refusal.args
             )
             raise
         if sent.failed:

@@ -14,6 +14,8 @@ from strandline._arguments import convert
 # Times beyond the years 1 to 9999 are taken for none.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+# The seconds since 1970 that look like a time, as in `src/formats/json/time.rs`.
+_LIKELY = range(1_000_000_001, 4_200_000_000)
 _PARSED = pa.timestamp("us", "UTC")
 # The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
 _MILLIS = {*range(9, 16), None}
@@ -24,6 +26,16 @@ def is_text(kind: pa.DataType) -> bool:
     if pa.types.is_dictionary(kind):
         return is_text(kind.value_type)
     return kind in (pa.string(), pa.large_string(), pa.string_view())
+
+
+def cast(cells: Any, kind: pa.DataType) -> Any:
+    """Cast a column, unless it has integers that look like times in another unit than that of its new type."""
+    if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
+        for number in pc.min_max(cells).as_py().values():
+            for unit, nanos in _NANOS.items():
+                if unit != kind.unit and (number or 0) * nanos // 10**9 in _LIKELY:
+                    raise pa.ArrowInvalid(f"{number} looks like a time in {unit}: convert the column to timestamps")
+    return cells.cast(kind)
 
 
 def is_time(kind: pa.DataType) -> bool:

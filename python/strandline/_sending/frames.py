@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
 from strandline._scans import reading
+from strandline._sending.declared import suggestion
 from strandline._sending.duck import wrong_exports
 from strandline._sending.keys import check_key, check_key_cells, warn_of_whole_floats, warn_of_widened_keys
 from strandline._sending.names import check_names, warn_of_range_index, with_text_names
@@ -244,7 +245,15 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
         if name in made:
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
-        made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
+        try:
+            made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
+        except ValueError as error:
+            if columns.value_format not in (None, "json") and columns.is_field(name) and type(error) is ValueError:
+                cells = {
+                    it: cell for row in rows for it, cell in row.items() if cell is not None and columns.is_field(it)
+                }
+                error.args = (f"{error}. Or declare the types that you mean: {suggestion(cells)}",)
+            raise
     if not made:
         # A table without columns keeps its number of rows.
         return pa.table({"row": pa.nulls(len(rows))}).select([])

@@ -1,5 +1,6 @@
 //! The schemas under which a producer writes keys and values. Each is compiled and registered once.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_source::{self as source, Source};
 use strandline_registry::SchemaType;
 
+use crate::producer_state::Inner;
 use crate::{objects, send_table};
 
 /// How many schemas are kept for one topic. A program may create a new object for each call.
@@ -25,10 +27,18 @@ pub(crate) struct Wanted<'a, 'py> {
     pub(crate) schema: Option<&'a Bound<'py, PyAny>>,
 }
 
-impl Wanted<'_, '_> {
+impl<'a, 'py> Wanted<'a, 'py> {
+    pub(crate) fn key(format: Option<&'a str>, schema: Option<&'a Bound<'py, PyAny>>) -> Self {
+        Wanted { is_key: true, format, schema }
+    }
+
+    pub(crate) fn value(format: Option<&'a str>, schema: Option<&'a Bound<'py, PyAny>>) -> Self {
+        Wanted { is_key: false, format, schema }
+    }
+
     /// Returns whether an object is written as without these arguments.
     #[inline]
-    pub(crate) fn is_plain(&self) -> bool {
+    fn is_plain(&self) -> bool {
         self.schema.is_none() && matches!(self.format, None | Some("json"))
     }
 
@@ -89,9 +99,25 @@ impl Schemas {
         Ok(Some(declared))
     }
 
+    /// Returns the bytes of a key or a value.
+    #[inline]
+    pub(crate) fn payload<'a>(
+        &self,
+        inner: &Inner,
+        topic: &str,
+        value: Option<&'a Bound<'_, PyAny>>,
+        wanted: Wanted<'_, '_>,
+    ) -> PyResult<Option<Cow<'a, [u8]>>> {
+        let Some(value) = value else { return Ok(None) };
+        match wanted.is_plain() {
+            true => runtime::convert::payload(value, if wanted.is_key { "key" } else { "value" }).map(Some),
+            false => Ok(Some(Cow::Owned(self.encode(&inner.source, topic, wanted, value)?))),
+        }
+    }
+
     /// Returns an object under its declared schema, or else under the latest one of its subject. That one is requested again only
     /// if an object does not fit it.
-    pub(crate) fn encode(
+    fn encode(
         &self,
         cluster: &Source,
         topic: &str,

@@ -4,7 +4,6 @@
 //! In an event loop `send` does not wait: a record that cannot be accepted at once waits in its topic's line, see
 //! [`RecordQueue`].
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -109,21 +108,6 @@ impl Shared {
     #[inline]
     fn inner(&self) -> PyResult<&Arc<Inner>> {
         self.inner.get()
-    }
-
-    /// Returns the bytes of a key or a value.
-    #[inline]
-    fn payload<'a>(
-        &self,
-        topic: &str,
-        value: Option<&'a Bound<'_, PyAny>>,
-        wanted: Wanted<'_, '_>,
-    ) -> PyResult<Option<Cow<'a, [u8]>>> {
-        let Some(value) = value else { return Ok(None) };
-        match wanted.is_plain() {
-            true => convert::payload(value, if wanted.is_key { "key" } else { "value" }).map(Some),
-            false => Ok(Some(Cow::Owned(self.schemas.encode(&self.inner()?.source, topic, wanted, value)?))),
-        }
     }
 
     fn repr(&self, class: &str) -> PyResult<String> {
@@ -335,8 +319,8 @@ faces! {
         ) -> PyResult<Delivery> {
             let inner = self.0.inner()?;
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.payload(topic, value, Wanted { is_key: false, format: value_format, schema })?;
-            let key = self.0.payload(topic, key, Wanted { is_key: true, format: key_format, schema: key_schema })?;
+            let value = self.0.schemas.payload(inner, topic, value, Wanted::value(value_format, schema))?;
+            let key = self.0.schemas.payload(inner, topic, key, Wanted::key(key_format, key_schema))?;
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
@@ -455,8 +439,8 @@ faces! {
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let key = Wanted { is_key: true, format: key_format, schema: key_schema };
-            let value = Wanted { is_key: false, format: value_format, schema };
+            let key = Wanted::key(key_format, key_schema);
+            let value = Wanted::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };
             let producer = (self.0.inner()?, &self.0.schemas);
             signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
@@ -567,8 +551,8 @@ faces! {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.payload(topic, value, Wanted { is_key: false, format: value_format, schema })?;
-            let key = self.0.payload(topic, key, Wanted { is_key: true, format: key_format, schema: key_schema })?;
+            let value = self.0.schemas.payload(inner, topic, value, Wanted::value(value_format, schema))?;
+            let key = self.0.schemas.payload(inner, topic, key, Wanted::key(key_format, key_schema))?;
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
@@ -630,8 +614,8 @@ faces! {
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let key = Wanted { is_key: true, format: key_format, schema: key_schema };
-            let value = Wanted { is_key: false, format: value_format, schema };
+            let key = Wanted::key(key_format, key_schema);
+            let value = Wanted::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };
             let producer = (slf.get().0.inner()?, &slf.get().0.schemas);
             Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))

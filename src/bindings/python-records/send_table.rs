@@ -154,8 +154,8 @@ impl Table {
                 {
                     spec.options.value = Made::RestAndKey;
                 }
-                // As for Avro, each object in a column keeps its own type.
-                "avro".clone_into(&mut spec.format);
+                // Unlike for plain JSON, each object in a column keeps its own type.
+                (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
                 if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None }
             }
             Schema::OfTopic(kind)
@@ -298,6 +298,10 @@ impl From<Stopped> for PyErr {
     }
 }
 
+fn cancelled() -> Stopped {
+    SendError::Invalid("the call was cancelled".to_owned()).into()
+}
+
 /// The thread that sends a table.
 enum Thread<'py> {
     Caller(Python<'py>),
@@ -306,11 +310,17 @@ enum Thread<'py> {
 }
 
 impl Thread<'_> {
-    fn wait<T: Send>(&self, future: BoxFuture<'_, T>) -> PyResult<T> {
-        match self {
-            Thread::Caller(py) => runtime::wait(*py, future),
-            Thread::Pool(_) => Ok(tokio::runtime::Handle::current().block_on(future)),
+    /// Waits for a future, until the call is interrupted or cancelled.
+    fn wait<T: Send>(&self, mut future: BoxFuture<'_, T>) -> Result<T, Stopped> {
+        if let Thread::Caller(py) = self {
+            return Ok(runtime::wait(*py, future)?);
         }
+        let (handle, mut output) = (tokio::runtime::Handle::current(), None);
+        self.steps(&mut |within| {
+            output = handle.block_on(async { tokio::time::timeout(within, &mut future).await.ok() });
+            output.as_ref().map(|_| Ok(()))
+        })?;
+        output.ok_or_else(cancelled)
     }
 
     /// Calls `step` until it has a result, or the call is interrupted or cancelled.
@@ -324,7 +334,7 @@ impl Thread<'_> {
                 return Ok(done?);
             }
         }
-        Err(SendError::Invalid("the call was cancelled".to_owned()).into())
+        Err(cancelled())
     }
 }
 
@@ -391,7 +401,7 @@ pub(crate) fn _first_misfit(
     schema: &Bound<'_, PyAny>,
     format: Option<&str>,
 ) -> PyResult<Option<(u64, String)>> {
-    let declared = Wanted { is_key: false, format, schema: None }.compile(schema, "result")?;
+    let declared = Wanted::value(format, None).compile(schema, "result")?;
     let (mut batches, options) =
         (arrow_input::read(table)?, TableOptions { value: Made::Rest, ..TableOptions::default() });
     let plan = TablePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;

@@ -63,10 +63,10 @@ impl Sums {
     /// Removes the last row. Returns whether it has numbers other than 0, and each is the sum of the rows above it.
     fn end_with(&mut self, cells: &[String]) -> bool {
         cells.iter().enumerate().for_each(|(column, cell)| self.add(column, cell, -1.0));
+        let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(own, _)| *own != [None; 2]);
         let is_sum = |sign: usize| {
-            let pairs =
-                || cells.iter().zip(&self.0).filter_map(|(cell, sums)| Some((numbers(cell)[sign]?, sums[sign])));
-            pairs().any(|(own, _)| own != 0.0) && pairs().all(|(own, sum)| (own - sum).abs() <= own.abs() * 1e-12)
+            pairs().any(|(own, _)| own[sign] != Some(0.0))
+                && pairs().all(|(own, sums)| own[sign].is_some_and(|it| (it - sums[sign]).abs() <= it.abs() * 1e-12))
         };
         is_sum(0) || is_sum(1)
     }

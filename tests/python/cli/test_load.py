@@ -227,3 +227,29 @@ def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.
     subprocess.run(command, check=True, capture_output=True)
     names = ["Lee, Ann", 'Bo "B"\nBerg', ' "Hi" she said', 'a, "b"', ' 5" nail']
     assert topic.to_polars(value="json", columns=["id", "name"]).rows() == list(enumerate(names, 1))
+
+
+@pytest.mark.parametrize(
+    ("end", "arguments", "names", "notice"),
+    [
+        ("X,3,4\nY,5,6\n", (), "1 2 X Y", "line 4 is sent, .* --skip-footer 2 "),
+        ("X,3,4\nTotal,0,0\n", (), "1 2 X", "line 4 is sent, .* --skip-footer 2 "),
+        ("All,30,3.75\n", (), "1 2", "line 4 is not sent"),
+        ("All,30,3.5\n", (), "1 2 All", "line 4 is sent, .* --skip-footer 1 "),
+        ("Grand total,,\n", (), "1 2", "line 4 is not sent"),
+        ("Total,30,3.75\n", ("--skip-footer", "0"), "1 2 Total", "is sent as text"),
+        ("3,1,1\nSource: a, b, c, d\n", ("--skip-footer", "2"), "1 2", "^$"),
+    ],
+)
+def test_a_last_row_is_left_out_only_if_it_is_a_total(
+    command: Callable[..., subprocess.CompletedProcess[bytes]],
+    topic: sl.Topic,
+    end: str,
+    arguments: tuple[str, ...],
+    names: str,
+    notice: str,
+) -> None:
+    text = f"name,length,share\n1,10,1.5\n2,20,2.25\n{end}"
+    done = command("load", "-", "--format", "csv", *arguments, stdin=text.encode())
+    assert re.search(notice, done.stderr.decode())
+    assert [str(it) for it in topic.to_polars(value_format="json")["name"]] == names.split()

@@ -406,3 +406,24 @@ def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None
         applied("SELECT sum(amount)::varchar AS total FROM sales", Total)
     rows = sl.Pipeline(None, "p", "FROM sales", inputs={"sales": sl.rows("sales", schema=Sale)}, output="out")
     assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()
+
+
+def test_epoch_milliseconds_are_refused_by_a_state_of_microseconds() -> None:
+    inputs: dict[str, Any] = {
+        "rows": "rows",
+        "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
+    }
+    pipeline = sl.Pipeline(None, "p", {"last": "SELECT id, t FROM rows"}, inputs=inputs)
+    with pytest.raises(sl.errors.PipelineError, match="looks like a time in ms"):
+        pipeline.apply({"rows": pa.table({"id": [1], "t": [1_767_268_800_000]})})
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_the_objects_of_a_frame_keep_their_own_types(topic: Subject, form: Any) -> None:
+    schema = pa.schema({"n": pa.float64(), "raw": pa.binary(), "tags": pa.list_(pa.struct({"a": pa.int32()}))})
+    frame = pd.DataFrame({"n": [1, Decimal("2.5"), "x"], "raw": [b"\xff", None, None], "tags": [[{"a": 1}], [{}], []]})
+    [(row, error)] = topic.producer.send_table(topic.topic, frame, schema=schema, value_format=form).failed
+    assert (row, 'field n is "x"' in str(error)) == (2, True)
+    assert topic.producer.send_table(topic.topic, [], schema=schema, value_format=form, key="n").rows == 0
+    expected = [{"n": 1.0, "raw": b"\xff", "tags": [{"a": 1}]}, {"n": 2.5, "raw": None, "tags": [{"a": None}]}]
+    assert topic.rows("json" if form == "json" else "schema", schema=schema) == expected

@@ -1,4 +1,4 @@
-"""The encoder of objects writes what fastavro, protobuf and the encoder of frames write, for random schemas and values."""
+"""For random schemas and values, objects are written as by fastavro, by protobuf and by the encoder of frames."""
 
 import datetime as dt
 import itertools

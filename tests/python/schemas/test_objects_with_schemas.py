@@ -10,7 +10,6 @@ import json
 import math
 import random
 import uuid
-import warnings
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
@@ -270,14 +269,6 @@ def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> 
         sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"]))
 
 
-def test_the_warning_about_text_does_not_hide_that_about_a_unit(topic: Subject) -> None:
-    topic.send_json(*({"a": cell, "at": 1_700_000_000} for cell in (5, "n/a")))
-    table = topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"])
-    topic.register(record("Row", a="string", at=logical("long", "timestamp-millis")))
-    with pytest.warns(UserWarning, match="several types"), pytest.warns(UserWarning, match="field at is read as"):
-        sent(topic, "avro", table)
-
-
 def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
     kinds = ["long", "double", logical("bytes", "decimal", precision=9, scale=2)]
     schema, rows = (
@@ -289,16 +280,18 @@ def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) ->
 
 
 @pytest.mark.parametrize(("unit", "own"), [("date", 0), ("timestamp-millis", 10**3), ("local-timestamp-micros", 10**6)])
-def test_a_number_in_another_unit_than_its_field_warns(topic: Subject, unit: str, own: int) -> None:
+def test_a_number_in_another_unit_than_its_field_is_refused(topic: Subject, unit: str, own: int) -> None:
     kind = logical("long" if own else "int", unit)
     schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
     topic.register(schema)
     for factor in (0, 1, 10**3, 10**6, 10**9) if own else (0, 1):
         rows = [{"trip": {"stops": [7, (1_700_000_000 if own else 20200102) * factor]}}] * 2
-        with warnings.catch_warnings(record=True) as warned:
-            warnings.simplefilter("always")
+        if factor in (0, own):
             assert sent(topic, "avro", rows, pl.DataFrame(rows))[-4:] == [avro(schema, rows[0])] * 4
-        assert ["field stops is read as" in str(it.message) for it in warned] == [True] * 2 * (factor not in (0, own))
+            continue
+        for table in (rows, pl.DataFrame(rows)):
+            failed = topic.producer.send_table(topic.topic, table, value_format="avro").failed
+            assert [f"stops: it is {rows[0]['trip']['stops'][1]}" in str(error) for _, error in failed] == [True] * 2
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf", "json-schema"])

@@ -162,7 +162,7 @@ impl Write {
             }
             Write::SinceEpoch(kind) => {
                 let number = integer(column, row)?;
-                if let Some(problem) = mistaken_unit(number, kind, "value") {
+                if let Some(problem) = mistaken_unit(number, kind, "of Avro") {
                     return Err(format!("it is {number}: the {problem}"));
                 }
                 Write::Integer { is_long: *kind != DataType::Date32, units: (1, 1) }.value(column, row, out)?;

@@ -196,6 +196,11 @@ impl Declared {
         self.prefix.get().map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether the values are JSON, with or without an id.
+    pub fn is_json(&self) -> bool {
+        self.kind == SchemaType::Json
+    }
+
     /// Returns whether inference would choose the same type for any rows that fit: the schema is Avro, or has one message.
     pub fn is_unambiguous(&self) -> bool {
         match &*self.parsed {

@@ -1,0 +1,58 @@
+"""`strandline load` and `strandline produce` with `--schema FILE`."""
+
+import datetime as dt
+import json
+import subprocess
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from support.brokers import strandline_binary
+from support.schemas import Subject, logical, record
+
+AVRO = json.dumps(record("R", zip="string", tip=["null", "double"], at=logical("long", "timestamp-micros")))
+PROTO = """syntax = "proto3"; import "google/protobuf/timestamp.proto";
+message R { string zip = 1; optional double tip = 2; google.protobuf.Timestamp at = 3; }"""
+LAST = dt.datetime(9999, 12, 31, tzinfo=dt.timezone.utc)
+ROWS = [{"zip": "10115", "tip": tip, "at": LAST} for tip in (2, None)]
+CSV = "zip,tip,at\n10115,2,9999-12-31\n10115,n/a,9999-12-31\n"
+LINES = "".join(json.dumps(row, default=str) + "\n" for row in ROWS)
+
+
+def run(topic: Subject, folder: Path, schema: str, command: str, *arguments: object, stdin: str = "") -> str:
+    """Return the error of a command, which is empty if it has succeeded."""
+    (folder / "schema").write_text(schema)
+    line = [strandline_binary(), command, topic.topic, *arguments, "-b", topic.cluster.bootstrap_servers]
+    line += ["--schema", folder / "schema", "--schema-registry", topic.cluster.schema_registry_url]
+    done = subprocess.run([*map(str, line)], input=stdin, capture_output=True, text=True, timeout=60, check=False)
+    return done.stderr if done.returncode else ""
+
+
+@pytest.mark.parametrize("schema", [AVRO, PROTO], ids=["avro", "protobuf"])
+def test_each_kind_of_file_gets_the_types_of_the_schema(topic: Subject, tmp_path: Path, schema: str) -> None:
+    pq.write_table(pa.Table.from_pylist(ROWS), tmp_path / "t.parquet", flavor="spark")
+    assert not run(topic, tmp_path, schema, "load", tmp_path / "t.parquet", "--key", "zip")
+    assert not run(topic, tmp_path, schema, "load", "-", "--format", "csv", stdin=CSV)
+    assert not run(topic, tmp_path, schema, "load", "-", "--format", "jsonl", stdin=LINES)
+    assert not run(topic, tmp_path, schema, "produce", stdin=LINES)
+    assert topic.rows() == ROWS * 4
+    assert topic.ask("GET", f"/subjects/{topic.name}/versions") == [1]
+
+
+def test_a_file_with_a_row_that_does_not_fit_is_not_sent(topic: Subject, tmp_path: Path) -> None:
+    error = run(
+        topic, tmp_path, AVRO, "load", "-", "--format", "csv", stdin=CSV + "1,much,2026-01-01\n" + "2,5,2026-01-01\n"
+    )
+    assert 'record 3: field tip is "much": it must be null or double; nothing was sent' in error
+    assert topic.scan("binary").count() == 0
+
+
+def test_produce_ends_at_the_first_value_that_does_not_fit(topic: Subject, tmp_path: Path) -> None:
+    schema = json.dumps({"type": "object", "properties": {"n": {"type": "integer"}}})
+    error = run(
+        topic, tmp_path, schema, "produce", "--value-format", "json", stdin='{"n": 2.0}\n{"n": 2.5}\n{"n": 3}\n'
+    )
+    assert "record 2 was not sent: field n is 2.5: it must be integer" in error
+    assert topic.scan("text").to_pyarrow()["value"].to_pylist() == ['{"n":2}']
