@@ -145,6 +145,7 @@ __all__ = [
     "_called_names",
     "_commit_soon",
     "_error_table",
+    "_first_misfit",
     "_join_types",
     "_json_texts",
     "_monotonic",

@@ -27,8 +27,10 @@ from strandline._pipelines.sql import parsed
 from strandline._pipelines.times import millis_of
 from strandline._pipelines.windows import in_their_windows
 from strandline._scans.arrays import has
+from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
+from strandline._strandline import _first_misfit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
@@ -142,6 +144,10 @@ class Query:
         # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
         self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
+        for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
+            if schema is not None:
+                # It raises if the schema is wrong.
+                _first_misfit(pa.table({}), schema, spec.value_format)
         names = [*spec.rows, *spec.tables, *spec.states]
         if isinstance(spec.query, str | dict):
             reads_windows = spec.sql is not None and spec.sql.reads_windows

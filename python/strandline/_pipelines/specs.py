@@ -253,6 +253,10 @@ class Spec:
                 f"key is a dict of topic to columns, and lacks the output {self.output}",
             ),
             (
+                is_by_topic(self.output_schema) and self.output not in (None, *self.output_schema),
+                f"output_schema is a dict of topic to schema, and lacks the output {self.output}",
+            ),
+            (
                 self.value_format not in (None, "json", "json-schema", "avro", "protobuf"),
                 'value_format must be "json", "json-schema", "avro" or "protobuf"',
             ),

@@ -45,6 +45,11 @@ def has_columns(schema: object) -> bool:
 def to_arrow(schema: Any) -> pyarrow.Schema:
     """Return the schema of a model, or of anything that `pyarrow.schema` takes."""
     pa = needs("pyarrow", "this kind of schema")
+    for name, kind in schema.items() if isinstance(schema, dict) else ():
+        if isinstance(kind, type):
+            raise TypeError(
+                f"field {name} of the schema is {kind.__name__}: a dict needs Arrow's types, such as pa.int64()"
+            )
     return pa.schema(kinds.to_arrow(kinds.of_annotation(schema, "")) if kinds.is_model(schema) else schema)
 
 

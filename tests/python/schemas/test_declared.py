@@ -427,3 +427,9 @@ def test_the_objects_of_a_frame_keep_their_own_types(topic: Subject, form: Any) 
     assert topic.producer.send_table(topic.topic, [], schema=schema, value_format=form, key="n").rows == 0
     expected = [{"n": 1.0, "raw": b"\xff", "tags": [{"a": 1}]}, {"n": 2.5, "raw": None, "tags": [{"a": None}]}]
     assert topic.rows("json" if form == "json" else "schema", schema=schema) == expected
+
+
+@pytest.mark.parametrize(("schema", "problem"), [("{", "not valid Avro"), ({"other": Total}, "lacks the output out")])
+def test_a_wrong_output_schema_is_refused_at_once(schema: Any, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        sl.Pipeline(None, "p", lambda sales: sales, inputs="sales", output="out", output_schema=schema)
