@@ -187,6 +187,7 @@ impl Log {
         }
         let first_offset = planned.first().map_or(self.log_end, |batch| batch.base_offset);
         let size = self.write(planned, now)?;
+        self.keep_to_follower_window(size);
         let log_start_offset = self.log_start;
         let last_offset = self.log_end - 1;
         Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, duplicate: false, size })

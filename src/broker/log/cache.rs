@@ -7,6 +7,9 @@
 //! have passed them. Followers are readers too. A reader counts until the broker has written a quarter to a half of
 //! the budget since its last read.
 //!
+//! A follower's log that has no reader keeps only its last [`FOLLOWER_WINDOW`] bytes. If the follower becomes the leader,
+//! the consumers that had caught up find their records there.
+//!
 //! Dropping is advice to the system, which keeps pages that are mapped or not yet on the disk. It changes no byte of any
 //! file, and another thread does it.
 
@@ -26,6 +29,8 @@ use super::segment::Segment;
 const STEP: u64 = 4 << 20;
 /// The least number of bytes in a period, so that readers count also with a small budget.
 const MIN_PERIOD: u64 = 16 * STEP;
+/// How many bytes of a follower's log stay cached while it has no reader.
+const FOLLOWER_WINDOW: u64 = 8 * STEP;
 /// How many parts that wait for a reader are checked again at each step.
 const CHECKED_AGAIN: usize = 16;
 
@@ -70,6 +75,12 @@ struct Part {
     readers: Arc<Readers>,
 }
 
+impl Part {
+    fn size(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+}
+
 /// Decides which written parts are dropped. A state machine without I/O.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
@@ -88,19 +99,42 @@ impl Budget {
     /// Counts a part, and returns those that are to be dropped.
     fn add(&mut self, part: Part) -> Vec<Part> {
         let Some(limit) = self.limit else { return Vec::new() };
-        let size = part.bytes.end - part.bytes.start;
+        let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
         let mut due: Vec<Part> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
         {
-            self.fresh_bytes -= oldest.bytes.end - oldest.bytes.start;
+            self.fresh_bytes -= oldest.size();
             due.push(oldest);
         }
-        let period = self.written / MIN_PERIOD.max(limit / 4);
+        let period = self.period(limit);
         self.waiting.extend(due.extract_if(.., |part| part.readers.slowest(period) < part.end));
         due
+    }
+
+    /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
+    fn narrow(&mut self, log: &Arc<Readers>) -> Vec<Part> {
+        if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
+            return Vec::new();
+        }
+        let is_of_log = |part: &Part| Arc::ptr_eq(&part.readers, log);
+        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(Part::size).sum();
+        let mut due = Vec::new();
+        // Only a few at a time, because the queue of the thread that drops them is short.
+        while kept > FOLLOWER_WINDOW
+            && due.len() < CHECKED_AGAIN
+            && let Some(oldest) = self.fresh.iter().position(is_of_log).and_then(|at| self.fresh.remove(at))
+        {
+            (kept, self.fresh_bytes) = (kept - oldest.size(), self.fresh_bytes - oldest.size());
+            due.push(oldest);
+        }
+        due
+    }
+
+    fn period(&self, limit: u64) -> u64 {
+        self.written / MIN_PERIOD.max(limit / 4)
     }
 }
 
@@ -115,12 +149,24 @@ impl Log {
         self.count(segment, segment.size() / STEP * STEP..segment.size());
     }
 
+    /// Drops the pages before the window of a follower, if its last append of `size` bytes has completed a step.
+    pub(super) fn keep_to_follower_window(&self, size: usize) {
+        if self.active_segment().size() % STEP < size as u64 {
+            let due = self.handles.budget().lock().narrow(&self.shared.readers);
+            self.drop_pages(due);
+        }
+    }
+
     fn count(&self, segment: &Segment, bytes: Range<u64>) {
         if bytes.is_empty() {
             return;
         }
         let part = Part { path: segment.path(), bytes, end: self.log_end, readers: Arc::clone(&self.shared.readers) };
         let due = self.handles.budget().lock().add(part);
+        self.drop_pages(due);
+    }
+
+    fn drop_pages(&self, due: Vec<Part>) {
         due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
     }
 }
@@ -144,6 +190,13 @@ mod tests {
             self.end += 1;
             let part = Part { path: PathBuf::new(), bytes: 0..STEP, end: self.end, readers: self.readers.clone() };
             budget.add(part).iter().map(|part| part.end - 1).collect()
+        }
+
+        /// Does the same as a follower.
+        fn follow(&mut self, budget: &mut Budget) -> Vec<Offset> {
+            let mut dropped = self.write(budget);
+            dropped.extend(budget.narrow(&self.readers).iter().map(|part| part.end - 1));
+            dropped
         }
     }
 
@@ -187,9 +240,48 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_keeps_only_its_window_and_leaves_the_budget_to_leaders() {
+        let (mut budget, mut follower, mut leader) = (limited(), Writer::default(), Writer::default());
+        assert!((0..50).all(|_| leader.write(&mut budget).is_empty()));
+        let dropped: Vec<_> = (0..1000).flat_map(|_| follower.follow(&mut budget)).collect();
+        assert_eq!(dropped, (0..1000 - 8).collect::<Vec<_>>());
+        assert_eq!(budget.fresh_bytes, (50 + 8) * STEP);
+    }
+
+    #[test]
+    fn a_follower_has_the_whole_budget_until_its_consumer_has_left() {
+        let (mut budget, mut log) = (limited(), Writer::default());
+        for _ in 0..200 {
+            log.readers.read_at(log.end);
+            log.follow(&mut budget);
+        }
+        assert_eq!(budget.fresh.len(), 64);
+        assert!((0..40).all(|_| log.follow(&mut budget).len() <= 1 + CHECKED_AGAIN));
+        assert_eq!((budget.fresh.len(), budget.waiting.len()), (8, 0));
+    }
+
+    #[test]
+    fn only_the_appends_of_a_follower_keep_to_the_window() {
+        let fs: crate::fs::SharedFs = Arc::new(crate::fs::memory::MemoryFs::new());
+        let open = |dir| {
+            let mut options = crate::tests::options(&fs, dir, crate::LogConfig::default());
+            options.handles = options.handles.with_cache_budget(Some(LIMIT));
+            Log::open(options).unwrap().0
+        };
+        let (mut leader, mut follower) = (open("/1/flights-0"), open("/2/flights-0"));
+        let batch = crate::tests::batch(&[&"x".repeat(1_000_000)]);
+        for offset in 0..43 {
+            leader.append_as_leader(batch.clone(), 0, crate::tests::NOW).unwrap();
+            let copy = [&Offset::to_be_bytes(offset), &batch[8..]].concat();
+            follower.append_as_follower(copy.into(), crate::tests::NOW).unwrap();
+        }
+        assert_eq!([leader, follower].map(|log| log.handles.budget().lock().fresh_bytes), [10 * STEP, FOLLOWER_WINDOW]);
+    }
+
+    #[test]
     fn without_a_limit_nothing_is_dropped_or_remembered() {
         let (mut budget, mut log) = (Budget::default(), Writer::default());
-        assert!((0..1000).all(|_| log.write(&mut budget).is_empty()));
+        assert!((0..1000).all(|_| log.follow(&mut budget).is_empty()));
         assert!(budget.fresh.is_empty());
     }
 }
