@@ -389,6 +389,7 @@ impl Log {
         self.log_end = self.segments_end(&planned);
         segment.publish(position);
         self.publish();
+        self.reserve_active_segment(start, now);
         self.reserve_next_segment(now);
         self.count_appended(&segment, start);
         // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file

@@ -162,6 +162,9 @@ pub trait File: fmt::Debug + Send + Sync {
     fn len(&self) -> io::Result<u64>;
     /// Truncates or zero-fills the file to `len`. Must not truncate bytes that a reader of a map was given.
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Gives the file space for `len` bytes without changing its length, unless there is little space. Not all systems can
+    /// do that. [`File::set_len`] frees the space after the end.
+    fn reserve(&self, _len: u64) {}
     /// Syncs the bytes and the length.
     fn sync(&self) -> io::Result<()>;
     /// Maps the first `len` bytes for reading. `len` may be more than the file's current length.

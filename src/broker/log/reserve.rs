@@ -1,9 +1,10 @@
-//! Reserving the space of the next segment, so that a fast log does not wait for it.
+//! Reserving the space of segments, so that a fast log does not wait for it.
 //!
 //! While a file grows, the file system looks for free blocks, and reads its lists of them from a disk that is busy with the
 //! records. Appends to that file wait meanwhile: on ext4, at 150 MB/s, for up to 0.4 s. So a log that fills half of its
 //! segment within a minute gets a file that has all its space already, made in the background. It becomes the next
-//! segment. Other logs take no space in advance.
+//! segment. A segment that began without such a file gets its space in one call, if it fills its first sixteenth at that rate.
+//! Other logs take no space in advance.
 //!
 //! Crash: the name of a reserved file ends in `.tmp`, so opening the log removes it. The space that a segment does not use
 //! is freed when the segment is closed, also if that happens only after a crash.
@@ -23,7 +24,21 @@ const LEAST_SEGMENT: u64 = 64 << 20;
 /// A log is fast if it fills half of a segment within this time.
 const FAST_MS: i64 = 60_000;
 
+/// The active segment gets its space when this part of it is filled.
+const FIRST_PART: u64 = 16;
+
 impl Log {
+    /// Reserves the rest of the active segment, if the append at the position `start` has quickly filled its first part.
+    ///
+    /// Appends to the file wait during that call, so another thread would gain nothing, and might outlast the segment.
+    pub(super) fn reserve_active_segment(&self, start: u64, now: Timestamp) {
+        let (segment, limit) = (self.active_segment(), self.config.segment_bytes);
+        let is_filled = limit >= LEAST_SEGMENT && (start + 1..=segment.size()).contains(&(limit / FIRST_PART));
+        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / FIRST_PART as i64 {
+            segment.reserve(limit);
+        }
+    }
+
     /// Reserves the space of the next segment, if this one fills quickly.
     pub(super) fn reserve_next_segment(&mut self, now: Timestamp) {
         let (size, limit) = (self.active_segment().size(), self.config.segment_bytes);
@@ -64,12 +79,33 @@ mod tests {
     use super::*;
     use crate::fs::RealFs;
     use crate::fs::faulty::Faults;
+    use crate::fs::watched::WatchedFs;
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
 
     /// The space of a file on the disk.
     fn space(path: &Path) -> u64 {
         std::fs::metadata(path).map_or(0, |data| data.blocks() * 512)
+    }
+
+    #[test]
+    fn only_a_fast_first_segment_gets_its_space_until_it_is_closed() {
+        for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
+            let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+            let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
+            let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
+            for n in 0..6 {
+                assert!(n > 4 || space(&active) < 8 << 20, "reserved after {n} MB");
+                log.append_as_leader(batch(&[&value]), 0, NOW + n * ms_for_a_batch).unwrap();
+            }
+            let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
+            assert_eq!(space(&active) >= LEAST_SEGMENT, is_fast && is_ext4);
+            assert_eq!((std::fs::metadata(&active).unwrap().len(), all(&log).len()), (log.size(), 6));
+            log.close(NOW).unwrap();
+            assert!(space(&active) < 8 << 20, "{}", space(&active));
+        }
     }
 
     #[test]

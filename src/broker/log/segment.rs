@@ -456,6 +456,14 @@ impl Segment {
         self.has_space.store(true, Ordering::Release);
     }
 
+    /// Gives the file space for `len` bytes, if the system can.
+    pub(crate) fn reserve(&self, len: u64) {
+        if let Ok(file) = self.log.file() {
+            self.has_space();
+            file.reserve(len);
+        }
+    }
+
     /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes and the
     /// space after the end.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {

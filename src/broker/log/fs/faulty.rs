@@ -319,6 +319,10 @@ impl File for FaultyFile {
         self.under.set_len(len)
     }
 
+    fn reserve(&self, len: u64) {
+        self.under.reserve(len);
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.faults.check(&self.path, Act::Keeps)?;
         self.under.sync()
@@ -345,6 +349,11 @@ impl Map for FaultyMap {
     fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, Act::Reads)?;
         self.under.slice(start, len)
+    }
+
+    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.faults.check(&self.path, Act::Reads)?;
+        self.under.glance(start, len)
     }
 
     fn kept(&self) -> Option<Kept> {

@@ -235,6 +235,12 @@ impl File for RealFile {
         self.file.set_len(len)
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn reserve(&self, len: u64) {
+        // Otherwise the file gets its space while it grows.
+        let _ = system::reserve_in(&self.file, len);
+    }
+
     fn sync(&self) -> io::Result<()> {
         in_place(|| self.file.sync_data())
     }

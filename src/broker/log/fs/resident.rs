@@ -130,6 +130,17 @@ mod tests {
     }
 
     #[test]
+    fn a_glance_through_the_wrappers_of_a_broker_unmaps_nothing() {
+        use crate::fs::{OpenMode, RealFs, faulty::Faults, watched::WatchedFs};
+        let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MOST);
+        file.as_file().set_len(len as u64).unwrap();
+        let fs = WatchedFs::of(Faults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+        let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
+        assert_eq!(map.glance(0, len).unwrap()[0], 0);
+        assert!(resident(file.path()) > 0);
+    }
+
+    #[test]
     fn adjacent_ranges_are_merged() {
         let mut ranges = Ranges::default();
         let range = |start, end| Range { map: Weak::new(), start, end };

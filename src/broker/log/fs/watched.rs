@@ -200,6 +200,10 @@ impl File for WatchedFile {
         grow(self.room.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
     }
 
+    fn reserve(&self, len: u64) {
+        self.under.reserve(len);
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.watch(self.under.sync())
     }
@@ -229,6 +233,10 @@ impl Map for WatchedMap {
 
     fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.under.slice(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
+    }
+
+    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.under.glance(start, len).inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
     fn kept(&self) -> Option<Kept> {

@@ -125,6 +125,18 @@ pub(super) fn reserve(path: &Path, len: u64) {
     }
 }
 
+/// Reserves space in an open file. Only on ext4, whose appends wait for free blocks: tmpfs would clear that much memory.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(super) fn reserve_in(file: &fs::File, len: u64) -> io::Result<()> {
+    let volume = rustix::fs::fstatvfs(file)?;
+    let has_space = len <= volume.f_bavail.saturating_mul(volume.f_frsize) / MAX_OF_FREE_SPACE;
+    // This is `EXT4_SUPER_MAGIC`, whose type differs between the C libraries.
+    if has_space && rustix::fs::fstatfs(file)?.f_type == 0xEF53 {
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
+    }
+    Ok(())
+}
+
 /// Syncs a file before its folder. On macOS `sync_all` flushes the whole drive, which the folder's sync does once.
 pub(super) fn sync_file(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fsync(fs::File::open(path)?)?)
