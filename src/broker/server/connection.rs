@@ -20,16 +20,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::{Buf, BufMut, Bytes};
 use strandline_broker::{Broker, Connection, Identity, Listener, Reply, ReplyFuture};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
-use strandline_protocol::{ApiKey, Frame, Str};
+use strandline_protocol::{ApiKey, Str};
 use strandline_security::listener::{ListenerSecurity, TlsServer};
 use strandline_security::problem;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
+use super::alarm::Alarm;
 use super::frame::{FrameError, FrameReader};
 use super::gate::Admission;
 
@@ -38,6 +40,8 @@ const PIPELINED: usize = 64;
 /// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
 /// One request is always read.
 const HELD: usize = 1 << 20;
+/// The largest response that is copied, to be written together with the one before it.
+const JOINED: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
 const DRAIN: Duration = Duration::from_secs(2);
 
@@ -95,6 +99,24 @@ struct Work {
     bytes: usize,
     overlap: Overlap,
     has_begun: bool,
+    /// `None` if it is polled at each event of the connection.
+    alarm: Option<Alarm>,
+}
+
+impl Work {
+    fn new(reply: ReplyFuture, bytes: usize, overlap: Overlap, is_first: bool) -> Work {
+        // Only produce requests wait in large numbers, and a lock keeps their order.
+        let alarm = (overlap == Overlap::Produce && !is_first).then(Alarm::default);
+        Work { reply, bytes, overlap, has_begun: false, alarm }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
+        self.has_begun = true;
+        match &mut self.alarm {
+            Some(alarm) => alarm.poll(&mut self.reply, context),
+            None => self.reply.as_mut().poll(context),
+        }
+    }
 }
 
 impl Slot {
@@ -229,21 +251,19 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
                         // The broker receives the frame when this future is polled for the first time.
                         let reply: ReplyFuture =
                             Box::pin(async move { broker.handle_late(&connection, frame, arrived).await });
-                        slots.push_back(Slot::Working(Work { reply, bytes, overlap, has_begun: false }));
+                        slots.push_back(Slot::Working(Work::new(reply, bytes, overlap, false)));
                         continue;
                     }
-                    let mut reply = broker.handle(connection, frame);
+                    let mut work = Work::new(broker.handle(connection, frame), bytes, overlap, slots.is_empty());
                     // The request is polled once here, so that appends happen in the order of the requests.
-                    let first = poll_fn(|context| Poll::Ready(reply.as_mut().poll(context))).await;
+                    let first = poll_fn(|context| Poll::Ready(work.poll(context))).await;
                     match first {
                         Poll::Ready(reply) if slots.is_empty() => {
                             let time = line.answer(stream, reply, &mut slots).await?;
                             mute = time.map(|time| clock.sleep(time));
                         }
                         Poll::Ready(reply) => slots.push_back(Slot::Done(reply)),
-                        Poll::Pending => {
-                            slots.push_back(Slot::Working(Work { reply, bytes, overlap, has_begun: true }));
-                        }
+                        Poll::Pending => slots.push_back(Slot::Working(work)),
                     }
                 }
             },
@@ -323,13 +343,23 @@ fn advance(slots: &mut VecDeque<Slot>, context: &mut Context<'_>) {
         };
         if let Slot::Working(work) = &mut slots[index]
             && may_begin
+            && let Poll::Ready(reply) = work.poll(context)
         {
-            work.has_begun = true;
-            if let Poll::Ready(reply) = work.reply.as_mut().poll(context) {
-                slots[index] = Slot::Done(reply);
-            }
+            slots[index] = Slot::Done(reply);
         }
     }
+}
+
+/// Removes the small responses that are next and ready, and returns their bytes.
+fn ready_responses(slots: &mut VecDeque<Slot>) -> Bytes {
+    let mut joined = Vec::new();
+    while let Some(Slot::Done(Reply::Send(frame))) = slots.front_mut()
+        && frame.len() <= JOINED
+    {
+        joined.put(frame);
+        slots.pop_front();
+    }
+    joined.into()
 }
 
 /// What is needed to write a response.
@@ -346,14 +376,14 @@ impl<'a> Line<'a> {
         Line { clock, shutdown, max_idle: *max_idle, place }
     }
 
-    /// Writes a response. Later requests continue meanwhile. Returns for how long the connection is muted then.
+    /// Writes a response, and with it the small ones that are ready. Later requests continue meanwhile. Returns for how long the connection is muted then.
     async fn answer(
         &self,
         stream: &mut BoxStream,
         reply: Reply,
         slots: &mut VecDeque<Slot>,
     ) -> Result<Option<Duration>, Ended> {
-        let (mut frame, mute) = match reply {
+        let (frame, mute) = match reply {
             Reply::Send(frame) => (frame, None),
             Reply::Mute(Some(frame), time) => (frame, Some(time)),
             Reply::Mute(None, time) => return Ok(Some(time)),
@@ -365,6 +395,7 @@ impl<'a> Line<'a> {
             Reply::Close(reason) => return Err(Ended::Refused(reason)),
             Reply::NotController => return Err(Ended::Refused("this node is not the active controller".to_owned())),
         };
+        let mut frame = frame.chain(ready_responses(slots));
         // This writes all chunks in one call if the system accepts them, which is nearly always the case.
         let at_once = {
             // TLS may keep the end of the data until it is flushed.
@@ -382,7 +413,12 @@ impl<'a> Line<'a> {
     }
 
     /// Writes the rest of a response while the client reads it. Fails if the client does not read.
-    async fn press(&self, stream: &mut BoxStream, mut frame: Frame, slots: &mut VecDeque<Slot>) -> Result<(), Ended> {
+    async fn press(
+        &self,
+        stream: &mut BoxStream,
+        mut frame: impl Buf,
+        slots: &mut VecDeque<Slot>,
+    ) -> Result<(), Ended> {
         let mut stopped = pin!(async {
             self.shutdown.begun().await;
             self.clock.sleep(DRAIN).await;
@@ -390,9 +426,9 @@ impl<'a> Line<'a> {
         let mut must_close = pin!(self.place.must_close());
         loop {
             let write = async {
-                match frame.is_empty() {
-                    true => stream.flush().await.map(|()| None),
-                    false => stream.write_buf(&mut frame).await.map(Some),
+                match frame.has_remaining() {
+                    true => stream.write_buf(&mut frame).await.map(Some),
+                    false => stream.flush().await.map(|()| None),
                 }
             };
             let idle = async {
@@ -419,8 +455,9 @@ impl<'a> Line<'a> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use strandline_common::clock::{ManualClock, SystemClock};
+    use strandline_protocol::Frame;
+    use tokio::io::AsyncReadExt;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -441,7 +478,7 @@ mod tests {
             end.send(()).unwrap();
             Reply::Nothing
         });
-        let working = |reply, overlap| Slot::Working(Work { reply, bytes: 0, overlap, has_begun: false });
+        let working = |reply, overlap| Slot::Working(Work::new(reply, 0, overlap, false));
         let mut slots = VecDeque::from([working(work, Overlap::None)]);
         let mut stream: BoxStream = Box::new(ours);
         let reply = Reply::Send(Frame::sized(Bytes::from(vec![0; 100])));
@@ -455,6 +492,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn ready_responses_are_written_together_in_their_order_also_to_a_slow_client() {
+        let clock: SharedClock = ManualClock::new(0);
+        let (shutdown, place) = (Shutdown::new(), Gate::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO));
+        let place = place.unwrap();
+        let line = Line { clock: &clock, shutdown: &shutdown, max_idle: None, place: &place };
+        let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
+        let done = |byte, len| Slot::Done(Reply::Send(frame(byte, len)));
+        let waiting = Slot::Working(Work::new(Box::pin(std::future::pending()), 0, Overlap::Produce, false));
+        let muting = Slot::Done(Reply::Mute(Some(frame(9, 1)), DRAIN));
+        for (next, buffer) in [(waiting, 1000), (done(9, JOINED), 3), (muting, 7)] {
+            let (ours, mut theirs) = tokio::io::duplex(buffer);
+            let mut slots = VecDeque::from([done(2, 2), done(3, 1), next, done(4, 1)]);
+            let writing = async {
+                let mut stream: BoxStream = Box::new(ours);
+                line.answer(&mut stream, Reply::Send(frame(1, 1)), &mut slots).await.unwrap();
+            };
+            let mut read = Vec::new();
+            tokio::join!(writing, theirs.read_to_end(&mut read)).1.unwrap();
+            assert_eq!((read, slots.len()), (vec![0, 0, 0, 1, 1, 0, 0, 0, 2, 2, 2, 0, 0, 0, 1, 3], 2));
+        }
+    }
+
+    #[tokio::test]
     async fn a_request_waits_for_earlier_ones_unless_the_order_cannot_matter() {
         // Returns whether the second request begins while the first one is in progress.
         let begins = async |first: Overlap, next: Overlap| {
@@ -464,7 +524,7 @@ mod tests {
                 let _ = begun.send(());
                 Reply::Nothing
             });
-            let working = |reply, overlap| Slot::Working(Work { reply, bytes: 0, overlap, has_begun: false });
+            let working = |reply, overlap| Slot::Working(Work::new(reply, 0, overlap, false));
             let mut slots = VecDeque::from([working(waits, first), working(next_work, next)]);
             poll_fn(|context| {
                 advance(&mut slots, context);

@@ -9,7 +9,8 @@
 //!
 //! The first read of a frame goes to a page on the stack, because most requests are small and many may wait in the
 //! socket at once. When the length is known and allowed, a buffer of exactly that size is allocated, and the rest of a
-//! large frame is read directly into it. So an idle connection holds no buffer, and a hostile length costs nothing.
+//! large frame is read directly into it. So an idle connection holds no buffer, and a hostile length costs nothing. A frame
+//! below [`LARGE`] is read together with the length of the next one, so that a busy connection needs one read for each.
 //!
 //! If `queued.max.request.bytes` limits the memory for the requests of all connections, a frame first waits for its
 //! share of that, in the order in which the frames arrived. Its connection is not read meanwhile. The share is released
@@ -18,17 +19,20 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::Pin;
+use std::mem::MaybeUninit;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use strandline_common::buffer::{Buffer, BufferPool};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 /// The maximum size of the first read of a frame: one page.
 const SCRATCH: usize = 4096;
+/// Frames from this size on get a buffer of the pool.
+const LARGE: usize = 64 << 10;
 /// The size of the length field before each request.
 const PREFIX: usize = 4;
 
@@ -107,9 +111,39 @@ impl AsRef<[u8]> for Charged {
 /// A frame that is being read.
 #[derive(Debug)]
 struct Body {
-    buffer: Buffer,
-    filled: usize,
+    memory: Memory,
+    /// Its size with the length field.
+    whole: usize,
     share: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Debug)]
+enum Memory {
+    /// It has capacity for the length of the next frame too.
+    Small(Vec<u8>),
+    /// With the number of bytes that are filled.
+    Large(Buffer, usize),
+}
+
+impl Memory {
+    fn filled(&self) -> usize {
+        match self {
+            Memory::Small(bytes) => bytes.len(),
+            Memory::Large(_, filled) => *filled,
+        }
+    }
+
+    /// Reads once, and returns the number of bytes.
+    fn poll_read(&mut self, mut stream: impl AsyncRead + Unpin, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        match self {
+            Memory::Small(bytes) => pin!(stream.read_buf(bytes)).poll(context),
+            Memory::Large(buffer, filled) => {
+                let read = ready!(pin!(stream.read(&mut buffer.bytes_mut()[*filled..])).poll(context))?;
+                *filled += read;
+                Poll::Ready(Ok(read))
+            }
+        }
+    }
 }
 
 /// Splits the data of a connection into frames. If a [`FrameReader::next`] is dropped before it is done, no data is
@@ -149,33 +183,35 @@ impl FrameReader {
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, FrameError>> {
         loop {
-            if let Some(Body { buffer, filled, .. }) = &mut self.body {
-                let mut rest = ReadBuf::new(&mut buffer.bytes_mut()[*filled..]);
-                if rest.capacity() > 0 {
-                    ready!(stream.as_mut().poll_read(context, &mut rest))?;
-                    let read = rest.filled().len();
-                    if read == 0 {
-                        return Poll::Ready(Err(FrameError::Truncated { missing: buffer.len() - *filled }));
+            if let Some(Body { memory, whole, .. }) = &mut self.body {
+                while memory.filled() < *whole {
+                    if ready!(memory.poll_read(stream.as_mut(), context))? == 0 {
+                        return Poll::Ready(Err(FrameError::Truncated { missing: *whole - memory.filled() }));
                     }
-                    *filled += read;
                 }
-                if *filled == buffer.len()
-                    && let Some(Body { buffer, share, .. }) = self.body.take()
-                {
-                    let frame = buffer.freeze();
-                    let frame = match share {
-                        Some(share) => Bytes::from_owner(Charged { frame, _share: share }),
-                        None => frame,
-                    };
-                    return Poll::Ready(Ok(Some(frame.slice(PREFIX..))));
-                }
-                continue;
+            }
+            if let Some(Body { memory, whole, share }) = self.body.take() {
+                let frame = match memory {
+                    Memory::Small(mut bytes) => {
+                        // If there are such bytes, the frame had taken all of the stash.
+                        self.stash.extend_from_slice(&bytes[whole..]);
+                        bytes.truncate(whole);
+                        Bytes::from(bytes)
+                    }
+                    Memory::Large(buffer, _) => buffer.freeze(),
+                };
+                let mut frame = match share {
+                    Some(share) => Bytes::from_owner(Charged { frame, _share: share }),
+                    None => frame,
+                };
+                frame.advance(PREFIX);
+                return Poll::Ready(Ok(Some(frame)));
             }
             if ready!(self.poll_begin(context))? {
                 continue;
             }
-            let mut scratch = [0u8; SCRATCH];
-            let mut scratch = ReadBuf::new(&mut scratch);
+            let mut scratch = [MaybeUninit::uninit(); SCRATCH];
+            let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
             match (scratch.filled(), self.stash.len()) {
                 ([], 0) => return Poll::Ready(Ok(None)),
@@ -205,15 +241,22 @@ impl FrameReader {
             None => None,
         };
         self.share = None;
-        let mut buffer = self.intake.pool.take(whole)?;
         let filled = whole.min(self.stash.len());
-        buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
+        let memory = if whole < LARGE {
+            let mut bytes = Vec::with_capacity(whole + PREFIX);
+            bytes.extend_from_slice(&self.stash[..filled]);
+            Memory::Small(bytes)
+        } else {
+            let mut buffer = self.intake.pool.take(whole)?;
+            buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
+            Memory::Large(buffer, filled)
+        };
         self.stash.advance(filled);
         if self.stash.is_empty() {
             // An idle connection holds no buffer.
             self.stash = BytesMut::new();
         }
-        self.body = Some(Body { buffer, filled, share });
+        self.body = Some(Body { memory, whole, share });
         Poll::Ready(Ok(true))
     }
 }
@@ -265,6 +308,18 @@ mod tests {
                 tokio::join!(writer, reading).1
             });
             prop_assert_eq!(frames, bodies);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_frame_is_read_with_as_much_of_the_next_length_as_has_arrived() {
+        let bodies = [vec![1; SCRATCH], vec![], vec![3; 2 * SCRATCH], vec![4; LARGE]];
+        let (bytes, end) = (framed(&bodies), PREFIX + SCRATCH);
+        for arrived in 0..=2 * PREFIX {
+            let (mut reader, (mut first, rest)) = (reader(), bytes.split_at(end + arrived));
+            assert_eq!(reader.next(&mut first).await.unwrap().unwrap(), bodies[0]);
+            assert_eq!(reader.stash.len(), arrived.min(PREFIX));
+            assert_eq!(all(&mut reader, &[first, rest].concat()).await.unwrap(), bodies[1..]);
         }
     }
 

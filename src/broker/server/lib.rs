@@ -5,6 +5,7 @@
 //! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
 //! responses.
 
+mod alarm;
 mod connection;
 pub mod frame;
 mod gate;

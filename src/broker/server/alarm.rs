@@ -1,0 +1,96 @@
+//! Polls a request only if it was woken.
+//!
+//! All requests of a connection share one task. If each event polled all of them, the work for a request would grow with
+//! the number of those that wait for their replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use strandline_broker::{Reply, ReplyFuture};
+
+/// Knows whether one request was woken since its last poll.
+#[derive(Default)]
+pub(super) struct Alarm(Option<Arc<Flag>>);
+
+struct Flag {
+    is_woken: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Flag {
+    fn wake(self: Arc<Flag>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Flag>) {
+        self.is_woken.store(true, Ordering::SeqCst);
+        self.task.wake_by_ref();
+    }
+}
+
+impl Alarm {
+    /// Polls `reply`, unless it is still waiting.
+    pub(super) fn poll(&mut self, reply: &mut ReplyFuture, context: &Context<'_>) -> Poll<Reply> {
+        let flag = match &mut self.0 {
+            Some(flag) if flag.task.will_wake(context.waker()) => flag,
+            other => other.insert(Arc::new(Flag { is_woken: AtomicBool::new(true), task: context.waker().clone() })),
+        };
+        if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
+            return Poll::Pending;
+        }
+        let polled = reply.as_mut().poll(&mut Context::from_waker(&Waker::from(flag.clone())));
+        // If the task has used up its budget, the runtime turns the request away from the connection's lock, and wakes it
+        // only later. It must be polled again before any later request, which would otherwise be appended first.
+        if !tokio::task::coop::has_budget_remaining() {
+            flag.is_woken.store(true, Ordering::SeqCst);
+        }
+        polled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::sync::atomic::AtomicUsize;
+
+    use tokio::sync::oneshot;
+    use tokio::task::coop;
+
+    use super::*;
+
+    #[test]
+    fn a_request_is_polled_again_only_after_it_was_woken() {
+        let (polls, (wake, mut woken)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel::<()>());
+        let counted = polls.clone();
+        let mut reply: ReplyFuture = Box::pin(poll_fn(move |context| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            pin!(&mut woken).poll(context).map(|_| Reply::Nothing)
+        }));
+        let task = Arc::new(Flag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let (mut alarm, waker) = (Alarm::default(), Waker::from(task.clone()));
+        let context = Context::from_waker(&waker);
+        assert!((0..10).all(|_| alarm.poll(&mut reply, &context).is_pending()));
+        assert_eq!(polls.load(Ordering::Relaxed), 1);
+        wake.send(()).unwrap();
+        assert!(task.is_woken.load(Ordering::SeqCst));
+        assert!(alarm.poll(&mut reply, &context).is_ready());
+    }
+
+    #[tokio::test]
+    async fn a_request_that_found_no_budget_is_polled_again_without_a_wake() {
+        let mut reply: ReplyFuture = Box::pin(async {
+            drop(tokio::sync::Mutex::new(()).lock().await);
+            Reply::Nothing
+        });
+        // The runtime delivers no deferred wake before this test ends, because it never yields.
+        while coop::has_budget_remaining() {
+            coop::consume_budget().await;
+        }
+        let waker = Waker::from(Arc::new(Flag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
+        let (mut alarm, context) = (Alarm::default(), Context::from_waker(&waker));
+        assert!(alarm.poll(&mut reply, &context).is_pending());
+        assert!(coop::unconstrained(async { alarm.poll(&mut reply, &context) }).await.is_ready());
+    }
+}
