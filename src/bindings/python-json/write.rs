@@ -1,10 +1,10 @@
 //! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/reduction.py` reduces other types to those that are known here.
 
 use pyo3::exceptions::{PyRecursionError, PyValueError};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
+use pyo3::{PyTypeInfo, intern};
 use strandline_json::write::{self, Options, Style};
 use strandline_json::{MAX_DEPTH, time};
 use strandline_python_names as names;
@@ -40,6 +40,58 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
     Ok(texts)
 }
 
+/// Returns the value if it has exactly this type. Unlike `cast_exact`, it makes no error otherwise.
+#[inline(always)]
+fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
+    value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
+}
+
+/// Returns the text of a `str` that is valid Unicode.
+#[inline(always)]
+fn exact_text<'a>(value: &'a Bound<'_, PyAny>) -> Option<&'a str> {
+    exact::<PyString>(value)?.to_str().ok()
+}
+
+/// Appends a text in quotes. Most names and many values are so short that a loop and a call to copy them cost the most.
+#[inline(always)]
+fn write_text(text: &str, out: &mut Vec<u8>) {
+    let is_written = match text.len() {
+        1 => write_short::<1>(text.as_bytes(), out),
+        2..4 => write_short::<2>(text.as_bytes(), out),
+        4..8 => write_short::<4>(text.as_bytes(), out),
+        8..=16 => write_short::<8>(text.as_bytes(), out),
+        _ => false,
+    };
+    if !is_written {
+        write::text(text, out);
+    }
+}
+
+/// Appends a text of `N` to `2 * N` bytes as its first and its last `N`, which may overlap. Returns false, and appends
+/// nothing, if it needs an escape.
+#[inline(always)]
+fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
+    const ONES: u64 = u64::MAX / 0xFF;
+    let (Some(first), Some(last)) = (text.first_chunk::<N>(), text.last_chunk::<N>()) else { return false };
+    let escapes = |bytes: &[u8; N]| {
+        let mut word = [b'a'; 8];
+        word[..N].copy_from_slice(bytes);
+        let word = u64::from_le_bytes(word);
+        // With its second bit flipped, a quote follows the control characters directly.
+        ((word ^ (ONES * 2)).wrapping_sub(ONES * 0x21) | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
+    };
+    if (escapes(first) | escapes(last)) & (ONES << 7) != 0 {
+        return false;
+    }
+    let start = out.len();
+    out.extend_from_slice(&[b'"'; 18]);
+    let inside = &mut out[start + 1..][..text.len()];
+    inside[..N].copy_from_slice(first);
+    inside[text.len() - N..].copy_from_slice(last);
+    out.truncate(start + text.len() + 2);
+    true
+}
+
 struct Writer {
     out: Vec<u8>,
     options: Options,
@@ -47,32 +99,48 @@ struct Writer {
 
 impl Writer {
     /// Appends a value that is within `depth` others.
+    #[inline(always)]
     fn value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         let out = &mut self.out;
-        if value.is_exact_instance_of::<PyString>()
-            && let Ok(text) = value.cast_exact::<PyString>()?.to_str()
+        if let Some(text) = exact_text(value) {
+            write_text(text, out);
+        } else if value.is_exact_instance_of::<PyInt>()
+            && let Ok(number) = value.extract()
         {
-            write::text(text, out);
-        } else if value.is_exact_instance_of::<PyInt>() {
-            match value.extract() {
-                Ok(number) => write::long(number, out),
-                Err(_) => out.extend_from_slice(value.str()?.to_str()?.as_bytes()),
-            }
-        } else if value.is_exact_instance_of::<PyFloat>() {
-            write::double(value.cast_exact::<PyFloat>()?.value(), self.options, out);
+            write::long(number, out);
+        } else if let Some(number) = exact::<PyFloat>(value) {
+            write::double(number.value(), self.options, out);
         } else if value.is_none() {
             out.extend_from_slice(b"null");
-        } else if value.is_exact_instance_of::<PyBool>() {
-            out.extend_from_slice(if value.cast_exact::<PyBool>()?.is_true() { b"true" } else { b"false" });
+        } else if let Some(flag) = exact::<PyBool>(value) {
+            match flag.is_true() {
+                true => out.extend_from_slice(b"true"),
+                false => out.extend_from_slice(b"false"),
+            }
+        } else {
+            return self.compound(value, depth);
+        }
+        Ok(())
+    }
+
+    /// Appends any value that is no plain scalar. The loops over its parts contain the code for scalars.
+    #[inline(never)]
+    fn compound(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+        if value.is_exact_instance_of::<PyInt>() {
+            self.out.extend_from_slice(value.str()?.to_str()?.as_bytes());
         } else if depth >= MAX_DEPTH {
             return Err(PyRecursionError::new_err(format!(
                 "an object contains itself, or is more than {MAX_DEPTH} deep"
             )));
         } else if value.is_exact_instance_of::<PyDict>() {
             self.parts(*b"{}", value.cast_exact::<PyDict>()?.iter(), |writer, (name, part)| {
-                let start = writer.out.len();
-                writer.value(&name, depth + 1)?;
-                write::end_name(start, &mut writer.out);
+                match exact_text(&name) {
+                    Some(name) => {
+                        write_text(name, &mut writer.out);
+                        writer.out.push(b':');
+                    }
+                    None => writer.other_name(&name, depth + 1)?,
+                }
                 writer.value(&part, depth + 1)
             })?;
         } else if value.is_exact_instance_of::<PyList>() {
@@ -81,6 +149,12 @@ impl Writer {
             self.other(value, depth)?;
         }
         Ok(())
+    }
+
+    #[cold]
+    fn other_name(&mut self, name: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+        let start = self.out.len();
+        self.value(name, depth).map(|()| write::end_name(start, &mut self.out))
     }
 
     /// Appends parts between brackets, with commas.
