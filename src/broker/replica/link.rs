@@ -78,21 +78,28 @@ impl Link {
         Ok(connection)
     }
 
-    async fn call<R: Request>(&self, request: &R, version: i16) -> Result<R::Response, LinkError> {
-        let connection = self.connection().await?;
+    async fn call<R: Request>(
+        &self,
+        connection: &Connection,
+        request: &R,
+        version: i16,
+    ) -> Result<R::Response, LinkError> {
         let timeout = self.all.timeout;
         connection.call_at(request, version, timeout).await.map_err(|error| LinkError(error.to_string()))
     }
 
-    async fn version(&self, api: ApiKey) -> Result<i16, LinkError> {
-        self.connection().await?.version(api).map_err(|error| LinkError(error.to_string()))
+    /// Returns the connection, and the version of `api` to use on it.
+    async fn connection_for(&self, api: ApiKey) -> Result<(Arc<Connection>, i16), LinkError> {
+        let connection = self.connection().await?;
+        let version = connection.version(api).map_err(|error| LinkError(error.to_string()))?;
+        Ok((connection, version))
     }
 }
 
 impl LeaderLink for Link {
     fn fetch(&self, mut request: FetchRequest) -> Asking<'_, FetchResponse> {
         Box::pin(async move {
-            let version = self.version(ApiKey::Fetch).await?;
+            let (connection, version) = self.connection_for(ApiKey::Fetch).await?;
             if version < BY_ID {
                 let sentence = format!(
                     "broker {} supports Fetch up to version {version}: a follower needs \
@@ -106,14 +113,14 @@ impl LeaderLink for Link {
                 request.replica_id = state.replica_id;
                 request.replica_state = ReplicaState::default();
             }
-            self.call(&request, version).await
+            self.call(&connection, &request, version).await
         })
     }
 
     fn list_offsets(&self, request: ListOffsetsRequest) -> Asking<'_, ListOffsetsResponse> {
         Box::pin(async move {
-            let version = self.version(ApiKey::ListOffsets).await?;
-            self.call(&request, version).await
+            let (connection, version) = self.connection_for(ApiKey::ListOffsets).await?;
+            self.call(&connection, &request, version).await
         })
     }
 }
