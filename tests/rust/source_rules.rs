@@ -37,11 +37,13 @@ const RESTRICTIONS: &[Restriction] = &[
             &["tokio", "time"],
         ],
         // The bindings wait for a person's Ctrl-C in the real world's time, and files and log lines have times of their own.
+        // The watchdog of appends must run while the timers of the clock do not.
         files: &[
             "src/wire/common/log_levels.rs",
             "src/wire/common/clock.rs",
             "src/broker/log/fs/real.rs",
             "src/broker/log/fs/windows.rs",
+            "src/broker/replica/stalls.rs",
             "src/wire/security/files.rs",
             "src/bindings/",
         ],

@@ -220,9 +220,10 @@ impl Broker {
             let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
             let opening = {
                 let (clock, metrics, room) = (node.clock.clone(), node.metrics.clone(), room.clone());
+                let socket_clock = node.socket_clock.clone();
                 blocking(move || {
                     room.measure();
-                    let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
+                    let mut replicas = ReplicaManager::measured(dir, clock, socket_clock, metrics)?;
                     if !alone {
                         replicas.find_short_logs();
                         replicas.begin_deferring();

@@ -76,7 +76,9 @@ impl Partition {
     /// # Errors
     /// [`FollowError`]. Batches that were appended before the failure stay.
     pub fn append_fetched(&self, at: &Position, data: LeaderData, now: Timestamp) -> Result<Position, FollowError> {
-        let mut inner = self.lock_as_follower(at)?;
+        let stalls = &self.shared_state.stalls;
+        let (mut inner, for_lock) = stalls.lock(&self.inner);
+        self.check_follows(&inner, at)?;
         // The leader cannot confirm that it had the same records, because it does not know the epochs before its log
         // start. So the log is emptied, because records that are only deleted would exist again after a kill.
         let is_unknown = at.last_fetched_epoch < at.leader_epoch && at.log_start_offset < at.offset;
@@ -99,7 +101,7 @@ impl Partition {
         if let Some(batch) = straddling.filter(|batch| log_start == at.offset && batch.verify_crc().is_ok()) {
             inner.log.truncate_fully_and_start_at(batch.base_offset(), now)?;
         }
-        let result = append_in_pieces(&mut inner.log, data.records, now);
+        let result = stalls.append(&mut inner.log, for_lock, |log| append_in_pieces(log, data.records, now));
         let log_end = inner.log.log_end_offset();
         let grown = log_end > at.offset;
         inner.log.delete_records(data.log_start_offset.max(log_start));

@@ -10,6 +10,7 @@
 //! | how a follower fetches | `fetcher`, with the plan of `session`, over a `link`; `lost` if that breaks |
 //! | how replication is throttled | `throttle`, with its `quota`s |
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
+//! | what happens if an append takes long | `stalls` |
 //! | what changes while a disk is full | `full_disk` |
 //! | the state of all logs at one moment, for a copy | `cut` |
 //!
@@ -35,6 +36,7 @@ mod reading;
 mod roles;
 mod session;
 mod shared_state;
+mod stalls;
 mod strays;
 #[cfg(test)]
 mod tests;

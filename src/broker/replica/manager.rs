@@ -116,11 +116,16 @@ impl Checkpoints {
 impl ReplicaManager {
     /// Creates the manager for the partitions that have a folder in `dir`. None is open yet.
     pub fn new(dir: LogDir, clock: SharedClock) -> Result<ReplicaManager, StorageError> {
-        ReplicaManager::measured(dir, clock, Metrics::default())
+        ReplicaManager::measured(dir, clock.clone(), clock, Metrics::default())
     }
 
-    /// As [`ReplicaManager::new`], and counts the traffic of the partitions.
-    pub fn measured(mut dir: LogDir, clock: SharedClock, metrics: Metrics) -> Result<ReplicaManager, StorageError> {
+    /// As [`ReplicaManager::new`], and counts the traffic of the partitions. Appends are timed on `socket_clock`.
+    pub fn measured(
+        mut dir: LogDir,
+        clock: SharedClock,
+        socket_clock: SharedClock,
+        metrics: Metrics,
+    ) -> Result<ReplicaManager, StorageError> {
         // The controller owns the metadata log.
         let mut closed: BTreeSet<TopicPartition> = dir.partitions()?.into_iter().collect();
         closed.retain(|partition| partition.topic != METADATA_TOPIC);
@@ -143,7 +148,7 @@ impl ReplicaManager {
         };
         let has_lost_logs = log_ends::are_logs_lost(&closed, &kept.high_watermarks, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
-        let shared_state = SharedState::new(clock.clone(), metrics);
+        let shared_state = SharedState::new(clock.clone(), socket_clock, metrics);
         shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
         // Until the broker registers again, the controller knows it by the epoch of its previous registration.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);

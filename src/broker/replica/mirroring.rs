@@ -48,7 +48,8 @@ impl Partition {
         (expected_end, log_start): (Offset, Offset),
         now: Timestamp,
     ) -> Result<(Offset, Replication), WriteError> {
-        let mut guard = self.inner.lock();
+        let stalls = &self.shared_state.stalls;
+        let (mut guard, for_lock) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let Role::Leading(leadership) = &mut inner.role else { return Err(WriteError::NotLeader(self.leader_hint())) };
         let (log, epoch) = (&mut inner.log, self.leader_epoch());
@@ -74,7 +75,7 @@ impl Partition {
         }
         log.delete_records(log_start.min(leadership.high_watermark()));
         // The log may have grown in spite of an error.
-        let appended = log.append_mirrored(records, epoch, now);
+        let appended = stalls.append(log, for_lock, |log| log.append_mirrored(records, epoch, now));
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }

@@ -381,7 +381,8 @@ impl Partition {
         now: Timestamp,
         all: bool,
     ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
-        let mut guard = self.inner.lock();
+        let stalls = &self.shared_state.stalls;
+        let (mut guard, for_lock) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let Role::Leading(leadership) = &mut inner.role else {
             return Err(WriteError::NotLeader(self.leader_hint()));
@@ -395,7 +396,8 @@ impl Partition {
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });
         }
         inner.log.replicated(leadership.high_watermark());
-        let appended = inner.log.append(records, self.leader_epoch(), admission, now)?;
+        let append = |log: &mut Log| log.append(records, self.leader_epoch(), admission, now);
+        let appended = stalls.append(&mut inner.log, for_lock, append)?;
         let replication = Replication { offset: appended.last_offset + 1, led: inner.led };
         let replication = |leadership: &Leadership| {
             let known = leadership.high_watermark() >= replication.offset;

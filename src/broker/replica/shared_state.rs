@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use super::error::FollowError;
 use super::following::Position;
 use super::full_disk::Disks;
+use super::stalls::Stalls;
 use super::throttle::Throttles;
 
 /// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
@@ -54,13 +55,14 @@ pub(super) struct SharedState {
     cutting: OnceLock<Cutting>,
     pub(super) metrics: Metrics,
     pub(super) disks: Disks,
+    pub(super) stalls: Stalls,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
 }
 
 impl SharedState {
     /// Creates the defaults: every broker may join an ISR, and may lag for Kafka's thirty seconds.
-    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> Arc<SharedState> {
+    pub(super) fn new(clock: SharedClock, socket_clock: SharedClock, metrics: Metrics) -> Arc<SharedState> {
         let (isr_requests, isr_receiver) = mpsc::unbounded_channel();
         Arc::new(SharedState {
             clock,
@@ -70,6 +72,7 @@ impl SharedState {
             isr_requests,
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
+            stalls: Stalls::new(socket_clock, metrics.clone()),
             metrics,
             disks: Disks::default(),
             has_new_log_start: AtomicBool::new(false),

@@ -23,10 +23,14 @@ pub mod traffic;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use connections::Connections;
 use requests::Requests;
 use traffic::Topics;
+
+/// An append or a request that keeps its thread for longer than this has stalled.
+pub const STALL: Duration = Duration::from_millis(50);
 
 /// Counts the events of one broker. The default counts nothing.
 #[derive(Debug, Clone, Default)]
@@ -59,6 +63,10 @@ pub struct Counters {
     pub isr_shrinks: Count,
     /// How often a replica joined the ISR of such a partition.
     pub isr_expands: Count,
+    /// The appends that took longer than [`STALL`].
+    pub append_stalls: Count,
+    /// How often a request kept its thread for longer than [`STALL`].
+    pub request_stalls: Count,
     /// The elections of partition leaders, while this node was the active controller.
     pub elections: Count,
     /// The elections among them of a leader that may lack acknowledged records.

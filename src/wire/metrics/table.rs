@@ -132,6 +132,10 @@ metrics! {
         "How often replicas left the ISR of a partition that this broker leads.";
     IsrExpands Counter "kafka_server_replicamanager_isrexpands" []
         "How often replicas joined the ISR of a partition that this broker leads.";
+    AppendStalls Counter "strandline_append_stalls" []
+        "Appends that took more than 50 ms. The log says what each has waited for.";
+    RequestStalls Counter "strandline_request_stalls" []
+        "How often a request kept a thread for more than 50 ms at a time. The log names its API.";
 
     // Logs.
     LogSize Gauge "kafka_log_log_size" [topic partition]

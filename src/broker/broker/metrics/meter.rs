@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
 use strandline_metrics::requests::{Durations, Requests};
-use strandline_metrics::{Counters, Metrics};
+use strandline_metrics::{Counters, Metrics, STALL};
 use strandline_protocol::ApiKey;
 use strandline_protocol::fields::{Fields, Value};
 
@@ -70,11 +70,17 @@ impl Meter {
     /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
     pub(crate) fn measure(self: Arc<Meter>, mut reply: ReplyFuture) -> ReplyFuture {
         Box::pin(async move {
-            let (begun, mut local) = (self.clock.monotonic(), Duration::ZERO);
+            let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
             let reply = poll_fn(|context| {
                 let resumed = self.clock.monotonic();
+                begun.get_or_insert(resumed);
                 let polled = reply.as_mut().poll(context);
-                local += self.clock.monotonic().saturating_sub(resumed);
+                ended = self.clock.monotonic();
+                let turn = ended.saturating_sub(resumed);
+                local += turn;
+                if turn > STALL {
+                    self.stalled(turn);
+                }
                 polled
             })
             .await;
@@ -83,7 +89,7 @@ impl Meter {
                 return reply;
             }
             let throttled = if let Reply::Mute(_, time) = &reply { *time } else { Duration::ZERO };
-            let remote = self.clock.monotonic().saturating_sub(begun + local);
+            let remote = ended.saturating_sub(begun.unwrap_or(ended) + local);
             if let Some(Counters { requests, .. }) = self.metrics.counters() {
                 let durations = Durations { queued: self.queued, local, remote, throttled };
                 requests.record(self.kind(), self.version, durations);
@@ -92,11 +98,52 @@ impl Meter {
         })
     }
 
+    #[cold]
+    fn stalled(&self, turn: Duration) {
+        if let Some(counters) = self.metrics.counters() {
+            counters.request_stalls.add(1);
+        }
+        tracing::info!(api = %self.api, ms = turn.as_millis(), "a request stalled its thread");
+    }
+
     fn kind(&self) -> usize {
         match self.is_of_follower.load(Ordering::Relaxed) {
             true => FOLLOWER_FETCH,
             // The table is in the order of the keys.
             false => ApiKey::ALL.binary_search(&self.api).unwrap_or(usize::MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+
+    use futures_util::FutureExt;
+    use strandline_common::clock::ManualClock;
+
+    use super::*;
+
+    #[test]
+    fn a_long_poll_of_a_request_is_a_stall_and_a_long_wait_is_none() {
+        let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
+        let meter = Meter {
+            metrics: metrics.clone(),
+            clock: clock.clone(),
+            api: ApiKey::Produce,
+            version: 9,
+            queued: Duration::ZERO,
+            is_of_follower: AtomicBool::new(false),
+        };
+        let (working, mut turns) = (clock.clone(), [50, 51, 1].into_iter());
+        let mut measured = Arc::new(meter).measure(Box::pin(poll_fn(move |_| {
+            working.advance(Duration::from_millis(turns.next().unwrap()));
+            Poll::Pending
+        })));
+        for stalls in [0, 1, 1] {
+            assert!((&mut measured).now_or_never().is_none());
+            assert_eq!(metrics.counters().unwrap().request_stalls.get(), stalls);
+            clock.advance(Duration::from_secs(1));
         }
     }
 }

@@ -352,7 +352,7 @@ async fn until(done: impl Fn() -> bool, what: impl Fn() -> String) {
     panic!("{}", what());
 }
 
-fn batch(value: &str) -> Bytes {
+pub(super) fn batch(value: &str) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.append(NOW, Some(b"k"), Some(value.as_bytes()), std::iter::empty());
     builder.build().unwrap()

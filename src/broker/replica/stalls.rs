@@ -1,0 +1,220 @@
+//! Appends that take long: they are counted and logged, and the other threads of the runtime go on meanwhile.
+//!
+//! An append writes on a thread of the runtime, because handing it over would cost more than the write. But while that
+//! thread waits for the disk, the idle ones sleep, and none of them watches the sockets and timers. So a watchdog thread
+//! wakes one of them every [`TICK`] while an append is in progress. It sleeps while there are no appends.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+use strandline_common::blocking::DiskMutex;
+use strandline_common::clock::SharedClock;
+use strandline_log::Log;
+use strandline_metrics::{Metrics, STALL};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// How often the watchdog looks for appends in progress.
+const TICK: Duration = Duration::from_millis(5);
+
+/// Measures the appends of one broker.
+pub(super) struct Stalls {
+    clock: SharedClock,
+    metrics: Metrics,
+    appends: Arc<Appends>,
+    /// Started by the first append on a runtime; `None` if that has only one thread.
+    watchdog: OnceLock<Option<Thread>>,
+}
+
+#[derive(Default)]
+struct Appends {
+    in_progress: AtomicUsize,
+    /// Whether the broker is gone.
+    have_ended: AtomicBool,
+}
+
+/// Counts an append as in progress until it is dropped.
+struct InProgress<'a>(&'a Appends);
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.in_progress.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Stalls {
+    /// Creates it. `clock` is the one for sockets, which a test does not advance.
+    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> Stalls {
+        Stalls { clock, metrics, appends: Arc::default(), watchdog: OnceLock::new() }
+    }
+
+    /// Takes the lock of a partition, and returns for how long it has waited.
+    pub(super) fn lock<'a, T>(&self, mutex: &'a DiskMutex<T>) -> (MutexGuard<'a, T>, Duration) {
+        if let Some(guard) = mutex.try_lock() {
+            return (guard, Duration::ZERO);
+        }
+        let began = self.clock.monotonic();
+        (mutex.lock(), self.clock.monotonic().saturating_sub(began))
+    }
+
+    /// Runs an append that has waited `for_lock` already, and reports it if both together took too long.
+    pub(super) fn append<T>(&self, log: &mut Log, for_lock: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
+        let _in_progress = self.begin();
+        let (before, began) = (marks(log), self.clock.monotonic());
+        let result = append(log);
+        let took = self.clock.monotonic().saturating_sub(began);
+        if for_lock + took > STALL {
+            if let Some(counters) = self.metrics.counters() {
+                counters.append_stalls.add(1);
+            }
+            let (ms, waited_for) = ((for_lock + took).as_millis(), cause(for_lock > took, before, marks(log)));
+            tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
+        }
+        result
+    }
+
+    fn begin(&self) -> InProgress<'_> {
+        self.appends.in_progress.fetch_add(1, Ordering::SeqCst);
+        let start = || {
+            Some(self.watchdog.get_or_init({
+                let runtime = Handle::try_current().ok()?;
+                || watch(runtime, self.appends.clone())
+            }))
+        };
+        if let Some(Some(watchdog)) = self.watchdog.get().or_else(start) {
+            watchdog.unpark();
+        }
+        InProgress(&self.appends)
+    }
+}
+
+impl Drop for Stalls {
+    fn drop(&mut self) {
+        self.appends.have_ended.store(true, Ordering::SeqCst);
+        if let Some(Some(watchdog)) = self.watchdog.get() {
+            watchdog.unpark();
+        }
+    }
+}
+
+/// Starts the watchdog. Returns `None` if it has no other thread to wake, or cannot be started.
+fn watch(runtime: Handle, appends: Arc<Appends>) -> Option<Thread> {
+    if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+        return None;
+    }
+    let run = move || {
+        while !appends.have_ended.load(Ordering::SeqCst) {
+            // Not the broker's clock, whose timers wait for the thread that has stalled.
+            thread::sleep(TICK);
+            match appends.in_progress.load(Ordering::SeqCst) {
+                0 => thread::park(),
+                _ => drop(runtime.spawn(async {})),
+            }
+        }
+    };
+    thread::Builder::new().name("watchdog".to_owned()).spawn(run).ok().map(|started| started.thread().clone())
+}
+
+/// Returns what a roll and a sync change: the number of segments, and the recovery point.
+fn marks(log: &Log) -> (usize, i64) {
+    (log.segment_count(), log.recovery_point())
+}
+
+/// Returns what an append has waited for, from the [`marks`] before and after it.
+fn cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
+    match (is_lock, after.0 > before.0, after.1 > before.1) {
+        (true, ..) => "the lock of the partition",
+        (_, true, _) => "a new segment",
+        (_, _, true) => "a sync",
+        _ => "the write",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use strandline_common::clock::{ManualClock, SystemClock};
+    use strandline_common::ids::TopicPartition;
+    use strandline_log::fs::memory::MemoryFs;
+    use strandline_log::{Handles, LogConfig, LogOptions};
+
+    use super::*;
+    use crate::tests::batch;
+
+    fn log() -> Log {
+        let options = LogOptions {
+            partition: TopicPartition::new("flights", 0),
+            dir: "/data/flights-0".into(),
+            config: LogConfig::default(),
+            handles: Handles::new(Arc::new(MemoryFs::new()), 8),
+            recovery_point: 0,
+            log_start_offset: 0,
+            cleaned_to: 0,
+            clean: false,
+            now: 0,
+        };
+        Log::open(options).unwrap().0
+    }
+
+    #[test]
+    fn an_append_counts_if_it_takes_too_long_with_its_wait_for_the_lock() {
+        let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
+        let stalls = Stalls::new(clock.clone(), metrics.clone());
+        for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
+            stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
+            assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
+        }
+    }
+
+    #[test]
+    fn the_cause_is_what_the_append_has_done() {
+        let mut log = log();
+        let mut cause_of = |is_lock, work: fn(&mut Log)| {
+            let before = marks(&log);
+            log.append_as_leader(batch("EWR"), 0, 0).unwrap();
+            work(&mut log);
+            cause(is_lock, before, marks(&log))
+        };
+        assert_eq!(cause_of(false, |_| ()), "the write");
+        assert_eq!(cause_of(false, |log| log.flush(0).unwrap()), "a sync");
+        assert_eq!(cause_of(false, |log| log.roll(0).unwrap()), "a new segment");
+        assert_eq!(cause_of(true, |_| ()), "the lock of the partition");
+    }
+
+    #[test]
+    fn timers_fire_while_the_thread_that_watched_them_waits_in_an_append() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+        let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
+        let appending = runtime.spawn(async move {
+            let clock = SystemClock::shared();
+            let stalls = Stalls::new(clock.clone(), Metrics::default());
+            let timer = clock.sleep(Duration::from_millis(100));
+            tokio::spawn(async move {
+                timer.await;
+                fired.send(())
+            });
+            // The thread that watches the timers continues this task, and the other one sleeps.
+            clock.sleep(Duration::from_millis(20)).await;
+            stalls.append(&mut log, Duration::ZERO, |_| has_fired.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(runtime.block_on(appending).unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn the_watchdog_ends_with_its_broker() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let (_entered, clock) = (runtime.enter(), SystemClock::shared());
+        let stalls = Stalls::new(clock.clone(), Metrics::default());
+        drop(stalls.begin());
+        let appends = Arc::downgrade(&stalls.appends);
+        assert_eq!(appends.strong_count(), 2);
+        drop(stalls);
+        while appends.strong_count() > 0 {
+            assert!(clock.monotonic() < Duration::from_secs(60), "the thread still runs");
+            thread::yield_now();
+        }
+    }
+}
