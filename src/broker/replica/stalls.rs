@@ -142,7 +142,7 @@ mod tests {
     use strandline_log::{Handles, LogConfig, LogOptions};
 
     use super::*;
-    use crate::tests::batch;
+    use crate::tests::{NOW, batch};
 
     fn log() -> Log {
         let options = LogOptions {
@@ -174,7 +174,7 @@ mod tests {
         let mut log = log();
         let mut cause_of = |is_lock, work: fn(&mut Log)| {
             let before = marks(&log);
-            log.append_as_leader(batch("EWR"), 0, 0).unwrap();
+            log.append_as_leader(batch("EWR"), 0, NOW).unwrap();
             work(&mut log);
             cause(is_lock, before, marks(&log))
         };

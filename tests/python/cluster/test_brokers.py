@@ -6,6 +6,7 @@ from typing import Literal, TypeAlias
 import pytest
 
 import strandline as sl
+from support import wire
 
 Isolation: TypeAlias = Literal["thread", "process"]
 
@@ -14,6 +15,17 @@ def values(cluster: sl.Cluster, topic: str) -> list[int]:
     """Return all values of a topic with one partition."""
     consumer = cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True)
     return [int(message.value or b"") for message in consumer]
+
+
+def test_many_requests_that_wait_for_replicas_keep_their_order(three: sl.Cluster) -> None:
+    three.create_topic("t", replication_factor=3)
+    leader, numbers = three.bootstrap_servers.split(",")[three.wait_leader("t")], range(1000)
+    three.wait_healthy()
+    batches = [wire.batch([wire.record(0, None, b"%d" % number)]) for number in numbers]
+    with wire.Connection(leader) as connection:
+        connection.send(*(wire.request(wire.PRODUCE, 7, wire.produce("t", batch)) for batch in batches))
+        assert [wire.produced(connection.read()) for _ in numbers] == [[[0, 0, number, False, 0]] for number in numbers]
+    assert values(three, "t") == list(numbers)
 
 
 def test_a_topic_is_on_three_brokers(three: sl.Cluster) -> None:

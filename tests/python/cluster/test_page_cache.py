@@ -50,3 +50,23 @@ def test_pages_beyond_the_budget_are_dropped(tmp_path: Path) -> None:
         assert all(cached_mib(segment)[24:])
         assert held["value"].to_pylist() == values[:1]
         assert unread.scan().to_pyarrow()["value"].to_pylist() == values
+
+
+def test_a_follower_keeps_its_last_pages_and_serves_all_records_as_the_leader(tmp_path: Path) -> None:
+    if not can_drop_pages(tmp_path / "probe"):
+        pytest.skip("this file system is in memory")
+    values = [bytes([number]) * (MIB // 2) for number in range(82)]
+    with sl.Cluster(tmp_path / "data", brokers=3) as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("t", 1, 3, config={"flush.messages": 1})
+        for value in values:
+            producer.send(topic, value).result()
+        segments = list((tmp_path / "data").rglob("t-0/*.log"))
+
+        def cached(part: slice) -> list[int]:
+            return sorted(sum(cached_mib(segment)[part]) for segment in segments)
+
+        until("both followers have dropped their first pages", lambda: cached(slice(8)) == [0, 0, 8])
+        assert cached(slice(8, 40)) == [32, 32, 32]
+        cluster.brokers[cluster.wait_leader("t")].stop()
+        cluster.wait_leader("t")
+        assert topic.scan().to_pyarrow()["value"].to_pylist() == values

@@ -148,6 +148,16 @@ def test_a_hash_of_64_bits_is_a_key_as_text(topic: sl.Topic, producer: sl.Produc
         producer.send_table(topic, [{"k": 2**64, "v": 1}], key="k")
 
 
+def test_a_short_text_has_each_character_at_each_position(topic: sl.Topic, producer: sl.Producer) -> None:
+    letters, characters = "abcdefghijklmnopq", [*map(chr, range(128)), "é", "€", "😀"]
+    texts = [
+        letters[:at] + one + letters[at:size] for size in range(18) for at in range(size + 1) for one in characters
+    ]
+    sent = {text: text for text in ["", *texts]}
+    producer.send(topic, sent).result()
+    assert values(topic) == [json.dumps(sent, ensure_ascii=False, separators=(",", ":")).encode()]
+
+
 def test_an_object_within_itself_is_refused(topic: sl.Topic, producer: sl.Producer) -> None:
     items: list[object] = []
     items.append(items)

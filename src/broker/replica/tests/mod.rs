@@ -32,7 +32,7 @@ use super::{
     Waiter,
 };
 
-const NOW: i64 = 1_700_000_000_000;
+pub(super) const NOW: i64 = 1_700_000_000_000;
 const TOPIC: &str = "flights";
 const TOPIC_ID: Uuid = Uuid([7; 16]);
 
