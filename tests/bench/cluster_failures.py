@@ -15,7 +15,7 @@ from cluster_load import PATIENCE, QUIET, Three, create, leader, parts
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from measures import LOAD, Sizes, measured
-from process import busy_seconds, give_room, raise_file_limit
+from process import give_room, raise_file_limit
 from report import Figures
 
 import strandline as sl
@@ -163,9 +163,7 @@ def catching_up(folder: Path, sizes: Sizes) -> Figures:
         behind(sizes.log)
         copied = copy_rate(nodes.all[0].data_dir / "missed-0", folder / "copy")
         late.spawn()
-        worked = busy_seconds()
         figures = {"three plain copy": copied, "three catch up": sizes.log * 1024 / 1e6 / until(caught_up)}
-        figures["three catch up cpu"] = (busy_seconds() - worked) / (sizes.log * 1024 / 1e9)
         took: list[float] = []
 
         def beside(count: int, *most: int) -> float:
@@ -178,18 +176,11 @@ def catching_up(folder: Path, sizes: Sizes) -> Figures:
         # The disk must have space for three copies, besides the existing data.
         rate = beside(sizes.log // 2)
         os.sync()
-
-        def wait_as_long() -> None:
-            worked = busy_seconds()
-            time.sleep(took[0])
-            figures["three live cores"] = (busy_seconds() - worked) / took[0]
-
-        alone = load(wait_as_long)
+        alone = load(lambda: time.sleep(took[0]))
         half = int(alone / 2)
         half_rate = beside(sizes.log // 4, half)
         return figures | {
             "three live alone": alone,
-            "three live cpu": figures["three live cores"] / alone * 1e3,
             "three live cost": (1 - rate / alone) * 100,
             "three catch up beside": sizes.log // 2 * 1024 / 1e6 / took[0],
             "three half cost": (1 - half_rate / half) * 100,

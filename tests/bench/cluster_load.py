@@ -111,7 +111,7 @@ def produced(three: Three, topic: str, count: int, size: int, client: Path, *bat
     runs = [1] if client == TABLES else []
     figures = measured(client, *runs, "produce", three.bootstrap, topic, count, size, *batch)
     cpu = (three.cpu() - before) / (count * size / 1e9)
-    return {"cpu": cpu, "rate": figures["mb_per_second"], "client": figures["client_cores"]}
+    return {"cpu": cpu, "rate": figures["mb_per_second"]}
 
 
 def loaded(kind: str, three: Three, sizes: Sizes) -> Iterator[Figures]:

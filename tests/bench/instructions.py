@@ -6,7 +6,9 @@ The noise of a shared machine hides a factor of two in time, but hardly changes 
 `pip install .` on x86-64, and leave out the kernel. `--write` stores new counts in `instructions.json`.
 
 A child process runs under callgrind. It has the broker for the requests, which this process sends, and the client for
-the other operations, whose broker is in this process. So each count is of one side only.
+the other operations, whose broker is in this process. So each count is of one side only. At the end the child starts
+three brokers for the replicated Produce. That count is of all three, and is only printed: it includes their heartbeats,
+whose number depends on the speed of the machine.
 """
 
 import json
@@ -16,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +34,9 @@ STORED = Path(__file__).with_suffix(".json")
 ALLOWED = 1.1
 OFFSET_COMMIT = 8
 REQUESTS, RECORDS = 1_000, 20_000
+REPLICATED = "Produce to three replicas"
+#: How many replicated requests are sent at a time.
+PIPELINED = 50
 ORDER = {
     "id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency": "EUR", "items": 3,
     "is_paid": True, "country": "DE", "coupon": None, "at": "2026-01-01T12:00:10Z", "note": "leave it at the door",
@@ -39,14 +45,21 @@ ORDER = {
 
 def child(bootstrap: str) -> None:
     """Do what each line of the standard input names, and then let callgrind write its count."""
-    with sl.Cluster() as cluster, sl.connect(bootstrap) as client, client.producer() as producer:
+    with sl.Cluster() as cluster, sl.connect(bootstrap) as client, client.producer() as producer, ExitStack() as later:
 
         def send(topic: str, value: object) -> None:
             for _ in range(RECORDS):
                 producer.send(topic, value)
             producer.flush()
 
+        def start_three() -> None:
+            three = later.enter_context(sl.Cluster(brokers=3))
+            three.create_topic("orders", 1, 3)
+            three.wait_healthy(timeout=300)
+            print(three.bootstrap_servers.split(",")[three.wait_leader("orders")], end="")
+
         operations: dict[str, Callable[[], object]] = {
+            "start three": start_three,
             "send of 100 bytes": partial(send, "bytes", bytes(100)),
             "send of a dict": partial(send, "dicts", ORDER),
             "JSON row to Arrow": lambda: client.topic("dicts").scan(value_format="json", limit=RECORDS).to_pyarrow(),
@@ -95,6 +108,18 @@ def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
     }
 
 
+def replicate(connection: wire.Connection) -> None:
+    """Produce with acks=all, with many requests in flight."""
+    batch = wire.batch([wire.record(offset, None, bytes(100)) for offset in range(10)])
+    frame = wire.request(wire.PRODUCE, 7, wire.produce("orders", batch))
+    for _ in range(REQUESTS // PIPELINED):
+        connection.send(*[frame] * PIPELINED)
+        for _ in range(PIPELINED):
+            reply = wire.produced(connection.read())
+            assert isinstance(reply, list), reply
+            assert reply[0][1] == 0, reply
+
+
 def counted(folder: Path, bootstrap: str) -> dict[str, int]:
     """Return the instructions of one operation of each kind."""
     options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={folder}/count"]
@@ -114,13 +139,18 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
         operations = {name: (send, REQUESTS) for name, send in requests(process.stdout.readline().strip()).items()}
         operations |= dict.fromkeys(("send of 100 bytes", "send of a dict", "JSON row to Arrow"), (bool, RECORDS))
         # The first round includes imports and the start.
-        return {name: min(count(name, here) for _ in range(2)) // times for name, (here, times) in operations.items()}
+        counts = {name: min(count(name, here) for _ in range(2)) // times for name, (here, times) in operations.items()}
+        print("start three", file=process.stdin, flush=True)
+        with wire.Connection(process.stdout.readline().strip()) as leader:
+            counts[REPLICATED] = min(count(REPLICATED, partial(replicate, leader)) for _ in range(2)) // REQUESTS
+        return counts
 
 
 def main() -> int:
     """Print the counts beside the stored ones, and return whether one is too high."""
     with tempfile.TemporaryDirectory() as folder, sl.Cluster() as cluster:
         counts = counted(Path(folder), cluster.bootstrap_servers)
+    print(f"{REPLICATED:25}{counts.pop(REPLICATED):9,} instructions")
     if "--write" in sys.argv:
         STORED.write_text(json.dumps(counts, indent=2) + "\n")
     stored = json.loads(STORED.read_text())

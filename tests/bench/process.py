@@ -8,18 +8,16 @@ from pathlib import Path
 LARGE = 16 << 20
 
 
-def cpu_seconds(pid: int) -> float:
-    """Return the user and system time of a process, in all its threads."""
+def user_and_system_seconds(pid: int) -> tuple[float, float]:
+    """Return the user time and the system time of a process, in all its threads."""
     with open(f"/proc/{pid}/stat") as file:
         fields = file.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return int(fields[11]) / os.sysconf("SC_CLK_TCK"), int(fields[12]) / os.sysconf("SC_CLK_TCK")
 
 
-def busy_seconds() -> float:
-    """Return the busy time of the machine's cores since its start, for all programs and the system."""
-    with open("/proc/stat") as file:
-        user, nice, system, _idle, _iowait, irq, softirq, *_ = map(int, file.readline().split()[1:])
-    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+def cpu_seconds(pid: int) -> float:
+    """Return the sum of these two."""
+    return sum(user_and_system_seconds(pid))
 
 
 def resident_mib(pid: int) -> float:
