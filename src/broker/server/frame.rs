@@ -210,7 +210,7 @@ impl FrameReader {
             if ready!(self.poll_begin(context))? {
                 continue;
             }
-            let mut scratch = [MaybeUninit::uninit(); SCRATCH];
+            let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH];
             let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
             match (scratch.filled(), self.stash.len()) {
