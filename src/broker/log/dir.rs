@@ -539,7 +539,7 @@ mod tests {
     #[test]
     fn partitions_are_found_by_folder_and_deleted_ones_are_removed() {
         let root = tempfile::tempdir().unwrap();
-        let mut dir = open(root.path()).unwrap();
+        let dir = open(root.path()).unwrap();
         let id = Uuid::random();
         let flights = TopicPartition::new("my-flights", 12);
         dir.create_log(flights.clone(), id, LogConfig::default(), 0).unwrap();
@@ -547,6 +547,8 @@ mod tests {
         std::fs::create_dir(root.path().join("flights-3-stray")).unwrap();
         std::fs::create_dir(root.path().join("lost+found")).unwrap();
         let _deleted = dir.delete_log(&mut other).unwrap();
+        drop(dir);
+        let mut dir = open(root.path()).unwrap();
         assert_eq!(dir.partitions().unwrap(), std::slice::from_ref(&flights));
         assert_eq!(dir.take_notes().len(), 2);
         assert_eq!(dir.topic_id(&flights).unwrap(), Some(id));
