@@ -1,14 +1,15 @@
 """Counts the instructions of the most frequent operations with callgrind, and fails if one needs 10 % more than stored.
 
-    instructions.py [--write]
+    instructions.py [--write] [--replicated]
 
 The noise of a shared machine hides a factor of two in time, but hardly changes these counts. They hold for the wheel of
 `pip install .` on x86-64, and leave out the kernel. `--write` stores new counts in `instructions.json`.
 
 A child process runs under callgrind. It has the broker for the requests, which this process sends, and the client for
-the other operations, whose broker is in this process. So each count is of one side only. At the end the child starts
-three brokers for the replicated Produce. That count is of all three, and is only printed: it includes their heartbeats,
-whose number depends on the speed of the machine.
+the other operations, whose broker is in this process. So each count is of one side only.
+
+With `--replicated`, the child then starts three brokers. Their count is of all three, and is only printed:
+it includes their heartbeats, whose number depends on the speed of the machine.
 """
 
 import json
@@ -140,6 +141,8 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
         operations |= dict.fromkeys(("send of 100 bytes", "send of a dict", "JSON row to Arrow"), (bool, RECORDS))
         # The first round includes imports and the start.
         counts = {name: min(count(name, here) for _ in range(2)) // times for name, (here, times) in operations.items()}
+        if "--replicated" not in sys.argv:
+            return counts
         print("start three", file=process.stdin, flush=True)
         with wire.Connection(process.stdout.readline().strip()) as leader:
             counts[REPLICATED] = min(count(REPLICATED, partial(replicate, leader)) for _ in range(2)) // REQUESTS
@@ -150,7 +153,8 @@ def main() -> int:
     """Print the counts beside the stored ones, and return whether one is too high."""
     with tempfile.TemporaryDirectory() as folder, sl.Cluster() as cluster:
         counts = counted(Path(folder), cluster.bootstrap_servers)
-    print(f"{REPLICATED:25}{counts.pop(REPLICATED):9,} instructions")
+    if REPLICATED in counts:
+        print(f"{REPLICATED:25}{counts.pop(REPLICATED):9,} instructions")
     if "--write" in sys.argv:
         STORED.write_text(json.dumps(counts, indent=2) + "\n")
     stored = json.loads(STORED.read_text())
