@@ -539,7 +539,7 @@ mod tests {
     #[test]
     fn partitions_are_found_by_folder_and_deleted_ones_are_removed() {
         let root = tempfile::tempdir().unwrap();
-        let mut dir = open(root.path()).unwrap();
+        let dir = open(root.path()).unwrap();
         let id = Uuid::random();
         let flights = TopicPartition::new("my-flights", 12);
         dir.create_log(flights.clone(), id, LogConfig::default(), 0).unwrap();

@@ -32,7 +32,7 @@ use super::{
     Waiter,
 };
 
-const NOW: i64 = 1_700_000_000_000;
+pub(super) const NOW: i64 = 1_700_000_000_000;
 const TOPIC: &str = "flights";
 const TOPIC_ID: Uuid = Uuid([7; 16]);
 
@@ -352,7 +352,7 @@ async fn until(done: impl Fn() -> bool, what: impl Fn() -> String) {
     panic!("{}", what());
 }
 
-fn batch(value: &str) -> Bytes {
+pub(super) fn batch(value: &str) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.append(NOW, Some(b"k"), Some(value.as_bytes()), std::iter::empty());
     builder.build().unwrap()
