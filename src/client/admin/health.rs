@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connection, Result};
@@ -156,13 +157,21 @@ impl Admin {
         self.ask(&request).await.map(Some)
     }
 
-    /// Asks all known brokers after a while, because the preferred one may hang with its connection open.
+    /// Asks all known brokers after a while, because the preferred one may hang with its connection open. Before the first
+    /// metadata, those are the bootstrap servers.
     async fn health_of_fastest(&self) -> Option<DescribeClusterResponse> {
         self.network.connector().clock.sleep(BEFORE_OTHERS).await;
         let request =
             &DescribeClusterRequest { include_fenced_brokers: true, include_health: true, ..Default::default() };
-        let ask = |id: NodeId| Box::pin(async move { self.network.connection(id).await?.call(request).await });
-        let asking: Vec<_> = self.network.view().brokers.keys().copied().map(ask).collect();
+        let (connector, config) = (self.network.connector(), self.network.config());
+        let ask = |id: NodeId| async move { self.network.connection(id).await?.call(request).await }.boxed();
+        let mut asking: Vec<_> = self.network.view().brokers.keys().copied().map(ask).collect();
+        if asking.is_empty() {
+            asking.extend(config.bootstrap.iter().map(|(host, port)| {
+                async move { Connection::dial(connector, host, *port, config.connections()).await?.call(request).await }
+                    .boxed()
+            }));
+        }
         if asking.is_empty() {
             return None;
         }

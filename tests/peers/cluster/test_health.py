@@ -142,12 +142,13 @@ def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> N
                 site.until_all_name(controller, "no-quorum", 503, "contact")
                 assert "kafka_topic_partition_leader{" not in site.ask(controller, "/metrics")[1]
         elif fault == "majority":
-            for node in (controller, other):
+            # The console has connected to the first node, and has no metadata yet.
+            for node in (1, 2):
                 site.processes[node].send_signal(signal.SIGSTOP)
-            site.until_all_name(one, "no-quorum", 503, "contact")
+            site.until_all_name(3, "no-quorum", 503, "contact")
             assert site.console()["outdated_seconds"] is not None
             assert site.status().keys() == {"health", "problems"}
-            for node in (controller, other):
+            for node in (1, 2):
                 site.processes[node].send_signal(signal.SIGCONT)
         elif fault == "disk":
             with site.disks[one].full(1 << 16):
