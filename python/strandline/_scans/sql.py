@@ -7,6 +7,7 @@ import json
 import os
 import sys
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
@@ -58,13 +59,17 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
             _check_exists(duckdb, connection, name, known)
     tables |= _scans(topics, start, end)
     tables = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
+    if read.columns is not None:
+        with suppress(duckdb.BinderException):
+            return _relation(connection, query, tables, read.columns)
     try:
-        return _relation(connection, query, tables, read.columns)
-    except duckdb.BinderException:
-        if read.columns is None:
-            raise
-    # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
-    return _relation(connection, query, tables, None)
+        # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
+        return _relation(connection, query, tables, None)
+    except duckdb.BinderException as error:
+        if names := [topic.name for key, (topic, _) in topics.items() if tables[key].value_format == "binary"]:
+            advice = "it is empty, has values of several formats, or needs the address of its schema registry"
+            raise duckdb.BinderException(f"{error}\nTopic {names[0]} is read as bytes: {advice}") from None
+        raise
 
 
 def _database(duckdb: Any) -> Any:

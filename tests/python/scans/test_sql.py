@@ -102,6 +102,13 @@ def test_an_unknown_name_lists_similar_topics(cluster: sl.Cluster) -> None:
         cluster.sql("SELEC 1 FROM FROM")
 
 
+def test_a_missing_column_names_a_topic_that_is_read_as_bytes() -> None:
+    with sl.Cluster() as own, own.producer() as producer:
+        producer.send("framed", b"\0\0\0\0\1\2").result()
+        with pytest.raises(duckdb.BinderException, match=r"Topic framed is read as bytes: .* schema registry"):
+            own.sql("SELECT amount FROM framed")
+
+
 def test_the_ends_are_fixed_before_any_topic_is_read(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     shaped = latest.shaped
     with cluster.producer() as producer:
