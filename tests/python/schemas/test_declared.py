@@ -111,6 +111,16 @@ def test_a_field_that_is_missing_gets_its_default_or_is_refused(topic: Subject, 
             topic.producer.send(topic.topic, row, schema=Order, value_format=form)
 
 
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_default_that_the_schema_lacks_does_not_become_null(topic: Subject, form: Any) -> None:
+    class Parcel(pydantic.BaseModel):
+        item: str
+        sent: dt.datetime | None = NOON
+
+    with pytest.raises(ValueError, match="field sent is missing"):
+        topic.producer.send(topic.topic, {"item": "tea"}, schema=Parcel, value_format=form)
+
+
 MICROS, CENTS = logical("long", "timestamp-micros"), logical("bytes", "decimal", precision=6, scale=2)
 ID = UUID(int=7)
 

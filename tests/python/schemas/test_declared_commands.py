@@ -41,6 +41,13 @@ def test_each_kind_of_file_gets_the_types_of_the_schema(topic: Subject, tmp_path
     assert topic.ask("GET", f"/subjects/{topic.name}/versions") == [1]
 
 
+def test_a_string_of_a_json_schema_keeps_the_digits_of_a_csv_file(topic: Subject, tmp_path: Path) -> None:
+    kinds = {"zip": {"type": "string"}, "version": {"anyOf": [{"type": "string"}, {"type": "null"}]}}
+    schema = json.dumps({"type": "object", "properties": kinds})
+    assert not run(topic, tmp_path, schema, "load", "-", "--format", "csv", stdin="zip,version\n10115,1.10\n")
+    assert topic.rows() == [{"zip": "10115", "version": "1.10"}]
+
+
 def test_a_file_with_a_row_that_does_not_fit_is_not_sent(topic: Subject, tmp_path: Path) -> None:
     error = run(
         topic, tmp_path, AVRO, "load", "-", "--format", "csv", stdin=CSV + "1,much,2026-01-01\n" + "2,5,2026-01-01\n"

@@ -25,7 +25,7 @@ use strandline_registry::{Definition, Parsed, Reference, SchemaType};
 
 pub use self::datum::{Datum, Each, Parts};
 pub use self::rows::{DeclaredRows, ENCODED};
-use self::types::{Compiled, Type};
+use self::types::{Compiled, Node, Type};
 pub use self::write::Fit;
 use crate::avro::recipe::record_name;
 use crate::{Error, Written};
@@ -216,15 +216,19 @@ impl Declared {
 
     /// Returns the names of the fields that have text, and of those that have numbers or booleans.
     pub fn text_and_number_fields(&self) -> [Vec<String>; 2] {
-        let is_text = |kind: &Type| matches!(kind, Type::Text | Type::Enum(_) | Type::Bytes(_) | Type::Uuid);
-        let is_number =
-            |kind: &Type| matches!(kind, Type::Int(..) | Type::Float | Type::Double | Type::Decimal(..) | Type::Bool);
+        // A string of a JSON Schema has only its name, because the check of the whole value decides what it takes.
+        let is_text = |node: &Node| {
+            node.name == "string" || matches!(node.kind, Type::Text | Type::Enum(_) | Type::Bytes(_) | Type::Uuid)
+        };
+        let is_number = |node: &Node| {
+            matches!(node.kind, Type::Int(..) | Type::Float | Type::Double | Type::Decimal(..) | Type::Bool)
+        };
         [self.fields_with(&is_text).unwrap_or_default(), self.fields_with(&is_number).unwrap_or_default()]
     }
 
-    fn fields_with(&self, is_wanted: &dyn Fn(&Type) -> bool) -> Option<Vec<String>> {
+    fn fields_with(&self, is_wanted: &dyn Fn(&Node) -> bool) -> Option<Vec<String>> {
         let Type::Record(record) = self.types.without_null(self.types.root) else { return None };
-        let wanted = record.fields.iter().filter(|field| is_wanted(self.types.without_null(field.kind)));
+        let wanted = record.fields.iter().filter(|field| is_wanted(self.types.node_without_null(field.kind)));
         Some(wanted.map(|field| field.name.clone()).collect())
     }
 

@@ -130,15 +130,20 @@ impl Compiled {
 
     /// Returns the only type of a union beside null, the type in a wrapper, and any other type itself.
     pub(super) fn without_null(&self, id: usize) -> &Type {
-        let kind = |id: &usize| &self.nodes[*id].kind;
-        match kind(&id) {
-            Type::Wrapper(inner) => kind(inner),
-            own @ Type::Union(branches) => match &branches[..] {
-                [null, other] | [other, null] if matches!(kind(null), Type::Null) => kind(other),
-                _ => own,
+        &self.node_without_null(id).kind
+    }
+
+    /// As [`Compiled::without_null`], with the name of that type.
+    pub(super) fn node_without_null(&self, id: usize) -> &Node {
+        let inner = match &self.nodes[id].kind {
+            Type::Wrapper(inner) => *inner,
+            Type::Union(branches) => match branches[..] {
+                [null, other] | [other, null] if matches!(self.nodes[null].kind, Type::Null) => other,
+                _ => id,
             },
-            own => own,
-        }
+            _ => id,
+        };
+        &self.nodes[inner]
     }
 }
 
@@ -232,7 +237,10 @@ impl Compiler {
                     let mut fields = Vec::new();
                     for field in &own.fields {
                         let (default, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
+                        // A model's field may have a default that its schema cannot express, and null would change it.
                         let missing = put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT })
+                            .ok()
+                            .filter(|()| field.default.is_some() || this.defaults.is_none())
                             .map_or(Missing::Refused, |()| Missing::Bytes(bytes));
                         let kind = this.avro(schema, field.schema)?;
                         fields.push(Field { name: field.name.clone(), kind, missing, ..Field::default() });
