@@ -199,9 +199,10 @@ impl From {
         }
         lane.loaded.extend(items.into_iter().rev());
         lane.end = from;
-        // The step follows the size of the records, so that a load is about as large as one fetch.
+        // The step follows the size of the records. It grows quickly, because each request of a search begins with the first
+        // step, and a small load costs a whole fetch.
         let is_large = bytes > usize::try_from(self.chunk).unwrap_or(usize::MAX);
-        lane.step = (if is_large { lane.step / 2 } else { lane.step * 2 }).clamp(1, MAX_STEP);
+        lane.step = (if is_large { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
         Ok(())
     }
 
