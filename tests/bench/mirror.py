@@ -73,7 +73,7 @@ def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Fig
         with sl.connect(source.bootstrap) as old, sl.connect(target.bootstrap) as new:
 
             def has(topic: str, count: int) -> bool:
-                return topic in new.topics() and sum(new.topic(topic).latest_offsets().values()) >= count
+                return topic in new.topics() and sum(new.topic(topic).latest_offsets()) >= count
 
             for topic, partitions in zip(TOPICS, (1, 1, 1_000), strict=True):
                 old.create_topic(topic, partitions)
@@ -88,9 +88,7 @@ def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Fig
                 until("it has the backlog", lambda: has("backlog", megabytes * 1_000), 600)
                 figures["cpu"] = (cpu_seconds(process.pid) - before) / (megabytes * RECORD / 1e6)
                 figures["lag"] = lag_ms(source, target)
-                until(
-                    "it has caught up", lambda: has("steady", sum(old.topic("steady").latest_offsets().values())), 600
-                )
+                until("it has caught up", lambda: has("steady", sum(old.topic("steady").latest_offsets())), 600)
                 if copier is ours:
                     began = time.monotonic()
                     subprocess.run(
