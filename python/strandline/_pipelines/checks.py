@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import TIME, between
 from strandline._pipelines.windows import Call, moments
-from strandline._scans.arrays import has
+from strandline._scans.arrays import has, row_numbers
 from strandline._sending.frames import written
 
 if TYPE_CHECKING:
@@ -196,6 +196,6 @@ def _thinned(spec: Spec, call: Call) -> Call:
         return call
 
     def some(table: pa.Table) -> pa.Table:
-        return table[: table.num_rows // step + 1] if spec.grid is None else table.take(pa.arange(0, len(table), step))
+        return table[: table.num_rows // step + 1] if spec.grid is None else table.take(row_numbers(len(table))[::step])
 
     return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)

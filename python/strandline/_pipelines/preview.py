@@ -31,7 +31,7 @@ from strandline._pipelines.store import last_state
 from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.times import cast, is_text, parse_times
 from strandline._pipelines.windows import Call, Start
-from strandline._scans.arrays import replaced
+from strandline._scans.arrays import replaced, row_numbers
 from strandline._scans.last_rows import last_of_each_key
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
@@ -119,7 +119,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
             table = table if column in named else table.drop_columns(column)
     if fields is not None:
         table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
-    own = {PARTITION: pa.repeat(0, count), OFFSET: pa.arange(0, count), STAMP: pa.repeat(-NEVER, count)}
+    own = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
     own[ERROR] = pa.nulls(count, pa.string())
     missing = named - {*table.column_names}
     own |= {it: own[source] for it, source in (("partition", PARTITION), ("offset", OFFSET)) if it in missing}

@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.keyed import KeyedRows
 from strandline._pipelines.lanes import END, KEY, NEVER, START, TIME
 from strandline._pipelines.windows import Call, Windows
+from strandline._scans.arrays import row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,7 +56,7 @@ def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
         run, at = times[first:end].to_pylist(), 0
         while (at := bisect_left(run, run[at] + longest, at)) < len(run):
             cuts.append(first + at)
-    return pc.or_(is_first, pc.is_in(pa.arange(0, len(times)), pa.array(cuts, pa.int64())))
+    return pc.or_(is_first, pc.is_in(row_numbers(len(times)), pa.array(cuts, pa.int64())))
 
 
 class SessionWindows(Windows):

@@ -35,6 +35,7 @@ from strandline._pipelines.lanes import (
 )
 from strandline._pipelines.merge import RANK, merged
 from strandline._pipelines.specs import PipelineError
+from strandline._scans.arrays import row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -115,7 +116,7 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
     ends = pc.min_element_wise(pc.add(floor(times, spec.grid), every), call.end)
     counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
     offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
-    copies = pa.arange(0, offsets[-1].as_py())
+    copies = row_numbers(offsets[-1].as_py())
     row = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
     return rows.take(row), pc.add(firsts.take(row), pc.multiply(pc.subtract(copies, offsets.take(row)), every))
 

@@ -80,3 +80,8 @@ def for_parquet(table: pa.Table) -> pa.Table:
     return replaced(
         without_views(table), lambda it: it == pa.struct([]), lambda it: pc.if_else(it.is_valid(), "{}", None)
     )
+
+
+def row_numbers(count: int) -> pa.Array:
+    """Return the numbers from 0 to before `count`. pyarrow has `arange` only from version 21 on."""
+    return pc.indices_nonzero(pa.repeat(True, count)).cast(pa.int64())

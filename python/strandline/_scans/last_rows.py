@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._scans.arrays import row_numbers
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -27,7 +29,7 @@ class Names(NamedTuple):
 
 def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
     """Return the last row of each key that is not null, in their order."""
-    numbered = pa.table({"key": keys, "row": pa.arange(0, rows.num_rows)}).drop_null()
+    numbered = pa.table({"key": keys, "row": row_numbers(rows.num_rows)}).drop_null()
     return rows.take(numbered.group_by("key", use_threads=False).aggregate([("row", "max")])["row_max"].sort())
 
 
