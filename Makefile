@@ -75,7 +75,7 @@ test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of t
 	$(call pytest,not peer and not long)
 
 test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the examples of the manual with the oldest supported pyarrow, pandas, polars and DuckDB
-	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send'
+	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send or features or schemas or find'
 
 test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util

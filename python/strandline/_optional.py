@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 # `docs/install.md` and the dependency group `oldest` in pyproject.toml have the same versions.
-OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 4)}
+OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 5)}
 
 
 def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:

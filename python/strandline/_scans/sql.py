@@ -29,7 +29,8 @@ _SHARED: dict[int, Any] = {}
 
 def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, given: dict[str, Any] | None) -> Any:
     """Return the relation of a query; `given` has tables by their names."""
-    duckdb = needs("duckdb", "sql")
+    # The relations of an older DuckDB do not keep their connection open.
+    duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
     if os.getpid() not in _SHARED:
         _SHARED[os.getpid()] = _database(duckdb)
