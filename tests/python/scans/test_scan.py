@@ -298,8 +298,10 @@ def test_invalid_json_is_an_error(flights: sl.Topic) -> None:
         sl.errors.InvalidRecordError, match=r"the value of the record at offset 1 .* is not json: it is incomplete"
     ):
         scan.to_polars()
-    with pytest.raises(TypeError, match=r"schema is dict: it must be a pyarrow\.Schema"):
-        flights.scan(value_format="json", schema={"carrier": "utf8"})
+    with pytest.raises(TypeError, match=r"schema is list: it must be a pyarrow\.Schema"):
+        flights.scan(value_format="json", schema=["carrier"])
+    with pytest.raises(TypeError, match="field carrier of the schema is str: a dict needs Arrow's types"):
+        flights.scan(value_format="json", schema={"carrier": str})
     with pytest.raises(ValueError, match='value is "binary"'):
         flights.scan(schema=schema)
 
