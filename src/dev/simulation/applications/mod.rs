@@ -413,7 +413,7 @@ fn a_removed_member_that_commits_as_anyone_is_noticed() {
 
 #[test]
 fn a_member_that_reads_lost_partitions_is_noticed() {
-    some_seed_notices(Wrong::ReadsLostPartitions, 1);
+    some_seed_notices(Wrong::ReadsLostPartitions, 3);
 }
 
 #[test]
@@ -423,12 +423,12 @@ fn a_joining_member_that_does_not_leave_is_noticed() {
 
 #[test]
 fn a_batch_that_is_renumbered_without_an_answer_is_noticed() {
-    some_seed_notices(Wrong::TrustsSilence, 25);
+    some_seed_notices(Wrong::TrustsSilence, 55);
 }
 
 #[test]
 fn a_failed_record_that_its_transaction_does_not_learn_of_is_noticed() {
-    some_seed_notices(Wrong::ForgetsFailedRecords, 0);
+    some_seed_notices(Wrong::ForgetsFailedRecords, 2);
 }
 
 #[test]
