@@ -21,19 +21,19 @@ const KEPT: usize = 16;
 
 /// The arguments for the keys or the values of a call.
 #[derive(Clone, Copy)]
-pub(crate) struct Wanted<'a, 'py> {
+pub(crate) struct Encoding<'a, 'py> {
     pub(crate) is_key: bool,
     pub(crate) format: Option<&'a str>,
     pub(crate) schema: Option<&'a Bound<'py, PyAny>>,
 }
 
-impl<'a, 'py> Wanted<'a, 'py> {
+impl<'a, 'py> Encoding<'a, 'py> {
     pub(crate) fn key(format: Option<&'a str>, schema: Option<&'a Bound<'py, PyAny>>) -> Self {
-        Wanted { is_key: true, format, schema }
+        Encoding { is_key: true, format, schema }
     }
 
     pub(crate) fn value(format: Option<&'a str>, schema: Option<&'a Bound<'py, PyAny>>) -> Self {
-        Wanted { is_key: false, format, schema }
+        Encoding { is_key: false, format, schema }
     }
 
     /// Returns whether an object is written as without these arguments.
@@ -71,17 +71,17 @@ struct Entry {
 pub(crate) struct Schemas(Mutex<HashMap<String, Vec<Entry>>>);
 
 impl Schemas {
-    fn known(&self, topic: &str, wanted: Wanted<'_, '_>) -> Option<Arc<Declared>> {
-        let own = (wanted.is_key, wanted.format, wanted.schema.map(Bound::as_ptr));
+    fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<Declared>> {
+        let own = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
         let is_same = |it: &&Entry| (it.is_key, it.format.as_deref(), it.schema.as_ref().map(Py::as_ptr)) == own;
         self.0.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
     }
 
-    fn keep(&self, topic: &str, wanted: Wanted<'_, '_>, declared: &Arc<Declared>) {
-        let (format, schema) = (wanted.format.map(str::to_owned), wanted.schema.map(|it| it.clone().unbind()));
+    fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<Declared>) {
+        let (format, schema) = (encoding.format.map(str::to_owned), encoding.schema.map(|it| it.clone().unbind()));
         let mut all = self.0.lock();
         let entries = all.entry(topic.to_owned()).or_default();
-        entries.push(Entry { is_key: wanted.is_key, format, schema, declared: declared.clone() });
+        entries.push(Entry { is_key: encoding.is_key, format, schema, declared: declared.clone() });
         let oldest = (entries.len() > KEPT).then(|| entries.remove(0));
         // Dropping an object may run Python code, so it happens after the lock is released.
         drop(all);
@@ -89,13 +89,13 @@ impl Schemas {
     }
 
     /// Returns the declared schema, if there is one. It may lack its id.
-    pub(crate) fn declared(&self, topic: &str, wanted: Wanted<'_, '_>) -> PyResult<Option<Arc<Declared>>> {
-        let Some(schema) = wanted.schema else { return Ok(None) };
-        if let Some(known) = self.known(topic, wanted) {
+    pub(crate) fn declared(&self, topic: &str, encoding: Encoding<'_, '_>) -> PyResult<Option<Arc<Declared>>> {
+        let Some(schema) = encoding.schema else { return Ok(None) };
+        if let Some(known) = self.known(topic, encoding) {
             return Ok(Some(known));
         }
-        let declared = wanted.compile(schema, topic)?;
-        self.keep(topic, wanted, &declared);
+        let declared = encoding.compile(schema, topic)?;
+        self.keep(topic, encoding, &declared);
         Ok(Some(declared))
     }
 
@@ -106,12 +106,12 @@ impl Schemas {
         inner: &Inner,
         topic: &str,
         value: Option<&'a Bound<'_, PyAny>>,
-        wanted: Wanted<'_, '_>,
+        encoding: Encoding<'_, '_>,
     ) -> PyResult<Option<Cow<'a, [u8]>>> {
         let Some(value) = value else { return Ok(None) };
-        match wanted.is_plain() {
-            true => runtime::convert::payload(value, if wanted.is_key { "key" } else { "value" }).map(Some),
-            false => Ok(Some(Cow::Owned(self.encode(&inner.source, topic, wanted, value)?))),
+        match encoding.is_plain() {
+            true => runtime::convert::payload(value, if encoding.is_key { "key" } else { "value" }).map(Some),
+            false => Ok(Some(Cow::Owned(self.encode(&inner.source, topic, encoding, value)?))),
         }
     }
 
@@ -121,10 +121,10 @@ impl Schemas {
         &self,
         cluster: &Source,
         topic: &str,
-        wanted: Wanted<'_, '_>,
+        encoding: Encoding<'_, '_>,
         value: &Bound<'_, PyAny>,
     ) -> PyResult<Vec<u8>> {
-        let (py, what) = (value.py(), if wanted.is_key { "key" } else { "value" });
+        let (py, what) = (value.py(), if encoding.is_key { "key" } else { "value" });
         let write = |declared: &Declared| -> PyResult<PyResult<Vec<u8>>> {
             let mut out = Vec::with_capacity(512);
             out.extend_from_slice(declared.prefix());
@@ -132,24 +132,24 @@ impl Schemas {
             Ok(objects::write(declared, value, Fit::Exact, &mut out)?.map(|()| out).map_err(misfit))
         };
         let registry = || cluster.registry().ok_or_else(source::no_registry);
-        if let Some(declared) = self.declared(topic, wanted)? {
+        if let Some(declared) = self.declared(topic, encoding)? {
             if declared.needs_id() {
-                runtime::wait(py, declared.register(registry()?, (topic, wanted.is_key)))?
+                runtime::wait(py, declared.register(registry()?, (topic, encoding.is_key)))?
                     .map_err(send_table::error)?;
             }
             return write(&declared)?;
         }
-        if let Some(Ok(bytes)) = self.known(topic, wanted).map(|known| write(&known)).transpose()? {
+        if let Some(Ok(bytes)) = self.known(topic, encoding).map(|known| write(&known)).transpose()? {
             return Ok(bytes);
         }
-        let kind = wanted.language()?.unwrap_or(SchemaType::Json);
-        let latest = runtime::wait(py, Declared::latest(registry()?, (topic, wanted.is_key), kind))?;
+        let kind = encoding.language()?.unwrap_or(SchemaType::Json);
+        let latest = runtime::wait(py, Declared::latest(registry()?, (topic, encoding.is_key), kind))?;
         let Some(latest) = latest.map_err(send_table::error)?.map(Arc::new) else {
             return Err(PyErr::from_value(
                 names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?,
             ));
         };
-        self.keep(topic, wanted, &latest);
+        self.keep(topic, encoding, &latest);
         write(&latest)?
     }
 }

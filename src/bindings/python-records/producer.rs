@@ -24,7 +24,7 @@ use strandline_record::Header;
 use strandline_scan::TableOptions;
 
 use crate::async_delivery::AsyncDelivery;
-use crate::declared::{Schemas, Wanted};
+use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
 use crate::producer_state::{GRACE, Inner};
 use crate::retention::Retention;
@@ -319,8 +319,8 @@ faces! {
         ) -> PyResult<Delivery> {
             let inner = self.0.inner()?;
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.schemas.payload(inner, topic, value, Wanted::value(value_format, schema))?;
-            let key = self.0.schemas.payload(inner, topic, key, Wanted::key(key_format, key_schema))?;
+            let value = self.0.schemas.payload(inner, topic, value, Encoding::value(value_format, schema))?;
+            let key = self.0.schemas.payload(inner, topic, key, Encoding::key(key_format, key_schema))?;
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
@@ -439,8 +439,8 @@ faces! {
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let key = Wanted::key(key_format, key_schema);
-            let value = Wanted::value(value_format, schema);
+            let key = Encoding::key(key_format, key_schema);
+            let value = Encoding::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };
             let producer = (self.0.inner()?, &self.0.schemas);
             signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
@@ -551,8 +551,8 @@ faces! {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.schemas.payload(inner, topic, value, Wanted::value(value_format, schema))?;
-            let key = self.0.schemas.payload(inner, topic, key, Wanted::key(key_format, key_schema))?;
+            let value = self.0.schemas.payload(inner, topic, value, Encoding::value(value_format, schema))?;
+            let key = self.0.schemas.payload(inner, topic, key, Encoding::key(key_format, key_schema))?;
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
@@ -614,8 +614,8 @@ faces! {
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
             let options = TableOptions { tombstones, allow_nan, ..options };
-            let key = Wanted::key(key_format, key_schema);
-            let value = Wanted::value(value_format, schema);
+            let key = Encoding::key(key_format, key_schema);
+            let value = Encoding::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };
             let producer = (slf.get().0.inner()?, &slf.get().0.schemas);
             Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))

@@ -31,7 +31,7 @@ use strandline_scan::plan::{HAS_TIMESTAMP, Made, Placed};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{FetchSource, Pace, SendError, TableOptions, TablePlan, TableSender};
 
-use crate::declared::{Schemas, Wanted};
+use crate::declared::{Encoding, Schemas};
 use crate::objects;
 use crate::producer_state::Inner;
 
@@ -113,8 +113,8 @@ pub(crate) struct Arguments<'a, 'py> {
     pub(crate) topic: String,
     pub(crate) options: TableOptions,
     pub(crate) keep_key: bool,
-    pub(crate) key: Wanted<'a, 'py>,
-    pub(crate) value: Wanted<'a, 'py>,
+    pub(crate) key: Encoding<'a, 'py>,
+    pub(crate) value: Encoding<'a, 'py>,
     pub(crate) pace: Option<f64>,
 }
 
@@ -136,7 +136,7 @@ impl Table {
         }
         let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
-        let schema = |wanted: Wanted<'_, '_>| {
+        let schema = |wanted: Encoding<'_, '_>| {
             let (declared, language) = (schemas.declared(&topic, wanted)?, wanted.language()?);
             if declared.as_ref().map_or(language.is_some(), |it| it.needs_id()) && inner.source.registry().is_none() {
                 return Err(source::no_registry());
@@ -401,7 +401,7 @@ pub(crate) fn _first_misfit(
     schema: &Bound<'_, PyAny>,
     format: Option<&str>,
 ) -> PyResult<Option<(u64, String)>> {
-    let declared = Wanted::value(format, None).compile(schema, "result")?;
+    let declared = Encoding::value(format, None).compile(schema, "result")?;
     let (mut batches, options) =
         (arrow_input::read(table)?, TableOptions { value: Made::Rest, ..TableOptions::default() });
     let plan = TablePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
