@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use strandline_common::principal::Principal;
 use strandline_metrics::connections::OpenConnection;
 use strandline_protocol::{Frame, Str};
@@ -14,6 +14,7 @@ use strandline_security::listener::Logins;
 use strandline_security::session::Session;
 
 use super::Listener;
+use super::burst::Burst;
 use super::refused_batches::RefusedBatches;
 
 /// What happens in response to a request.
@@ -67,6 +68,8 @@ pub struct Connection {
     pub(super) waited: AtomicU64,
     /// Counts it as open.
     pub(super) _counted: Option<OpenConnection>,
+    /// The burst that is being gathered.
+    pub(super) burst: Mutex<Option<Arc<Mutex<Burst>>>>,
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
     pub(super) turn: tokio::sync::Mutex<RefusedBatches>,

@@ -30,6 +30,7 @@
 
 mod access;
 mod active_controller;
+mod burst;
 mod connection;
 #[doc(hidden)]
 pub mod coordinators;
@@ -93,6 +94,7 @@ use schemas::SchemaRegistry;
 use shares::SharePartitions;
 use telemetry::Telemetry;
 
+pub use burst::Gathering;
 pub use connection::{Connection, Identity, Reply, ReplyFuture};
 pub use coordinators::settling::{
     AsOf, GroupPositions, SettleError, Settled, Unsettled, expiring_groups, settle, write_positions,
@@ -192,6 +194,7 @@ impl Broker {
             broker: AtomicI32::new(-1),
             waited: AtomicU64::new(0),
             _counted: counted,
+            burst: parking_lot::Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             was_held: AtomicBool::new(false),

@@ -49,6 +49,11 @@ impl RefusedBatches {
         follows.then_some(code)
     }
 
+    /// Returns whether a refused batch of this partition is remembered.
+    pub(super) fn has(&self, partition: &RequestedPartition) -> bool {
+        self.0.contains_key(partition)
+    }
+
     /// Records the result of a batch.
     pub(super) fn note(&mut self, partition: RequestedPartition, batch: Sequence, code: ErrorCode) {
         if code.retriable() && self.0.len() < MAX_PARTITIONS {

@@ -102,7 +102,37 @@ impl Log {
         admission: impl Into<Admission>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        let admission = admission.into();
+        self.append_frames(&mut frames(&batches), leader_epoch, admission.into(), now)
+    }
+
+    /// Appends single batches of several requests as [`Log::append`] does, and leaves the log as if each had come alone.
+    ///
+    /// # Errors
+    /// Also [`AppendError::RecordListTooLarge`] if one of them might begin a new segment.
+    pub fn append_joined(
+        &mut self,
+        batches: &[Bytes],
+        leader_epoch: LeaderEpoch,
+        admission: Admission,
+        now: Timestamp,
+    ) -> Result<AppendInfo, AppendError> {
+        self.mend()?;
+        let size = batches.iter().map(Bytes::len).sum();
+        let newest = batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
+        let segment = self.active_segment().clone();
+        if segment.size() == 0 || self.is_complete(&segment, size as u64, batches.len(), newest.unwrap_or(-1), now)? {
+            return Err(AppendError::RecordListTooLarge { size, limit: self.config.segment_bytes });
+        }
+        self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, admission, now)
+    }
+
+    fn append_frames(
+        &mut self,
+        frames: &mut dyn Iterator<Item = Result<Bytes, AppendError>>,
+        leader_epoch: LeaderEpoch,
+        admission: Admission,
+        now: Timestamp,
+    ) -> Result<AppendInfo, AppendError> {
         self.mend()?;
         let append_time = match self.config.timestamp_type {
             TimestampType::LogAppendTime => now,
@@ -112,7 +142,7 @@ impl Log {
         let mut planned: Vec<Planned> = Vec::new();
         let mut producers: Vec<ProducerBatch> = Vec::new();
         let mut scratch = Vec::new();
-        for frame in frames(&batches) {
+        for frame in frames {
             let frame = self.admit(frame?, admission.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
             let last_offset = next + i64::from(batch.last_offset_delta());

@@ -149,16 +149,25 @@ impl Log {
     ) -> Result<(), StorageError> {
         let segment = Arc::clone(self.active_segment());
         let relative_fits = last_offset - segment.base_offset() <= i64::from(i32::MAX);
-        let has_batches = segment.size() > 0;
-        let due = !relative_fits
-            || (has_batches
-                && (segment.size() + size > self.config.segment_bytes
-                    || self.is_old(&segment, newest, now)?
-                    || segment.index_len() + 12 > self.config.segment_index_bytes));
+        let due = !relative_fits || (segment.size() > 0 && self.is_complete(&segment, size, 1, newest, now)?);
         // The next segment begins where this one ends, even if offsets skip ahead. Recovery detects lost data by gaps
         // between segments.
         let base_offset = self.log_end.max(last_offset - i64::from(i32::MAX));
         if due { self.roll_at(base_offset, now) } else { Ok(()) }
+    }
+
+    /// Returns whether the active segment is too full or too old for so many bytes and entries of its index.
+    pub(super) fn is_complete(
+        &mut self,
+        segment: &Segment,
+        size: u64,
+        entries: usize,
+        newest: Timestamp,
+        now: Timestamp,
+    ) -> Result<bool, StorageError> {
+        Ok(segment.size() + size > self.config.segment_bytes
+            || self.is_old(segment, newest, now)?
+            || segment.index_len() + 12 * entries > self.config.segment_index_bytes)
     }
 
     /// Returns whether the active segment is old enough to roll. Its age is the time from its first batch's timestamp

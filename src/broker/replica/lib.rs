@@ -24,6 +24,7 @@ mod fetcher;
 mod following;
 mod full_disk;
 mod isr;
+mod joined;
 mod link;
 mod log_ends;
 mod lost;

@@ -22,8 +22,8 @@ use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_log::producer_state::ProducerEntry;
 use strandline_log::{
-    Admission, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError,
-    TimestampOffset,
+    Admission, AppendError, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError,
+    StorageError, TimestampOffset,
 };
 use strandline_metrics::traffic::{Flow, Traffic};
 use strandline_protocol::ErrorCode;
@@ -36,7 +36,7 @@ use super::throttle::Throttled;
 use super::waiters::{Waiter, Waiters, Watches};
 
 /// The rules for producers without transactions.
-const PLAIN: Admission = Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
+pub(super) const PLAIN: Admission = Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };
 
 /// This broker's role for a partition.
 #[derive(Debug)]
@@ -381,6 +381,16 @@ impl Partition {
         now: Timestamp,
         all: bool,
     ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
+        self.append_with(admission, all, |log| log.append(records, self.leader_epoch(), admission, now))
+    }
+
+    /// Runs `append` if this broker may append, and passes its records on to the followers.
+    pub(super) fn append_with(
+        &self,
+        admission: Admission,
+        all: bool,
+        append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
+    ) -> Result<(AppendInfo, Option<Replication>), WriteError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, for_lock) = stalls.lock(&self.inner);
         let inner = &mut *guard;
@@ -396,7 +406,6 @@ impl Partition {
             return Err(WriteError::NotEnoughReplicas { in_sync, needed });
         }
         inner.log.replicated(leadership.high_watermark());
-        let append = |log: &mut Log| log.append(records, self.leader_epoch(), admission, now);
         let appended = stalls.append(&mut inner.log, for_lock, append)?;
         let replication = Replication { offset: appended.last_offset + 1, led: inner.led };
         let replication = |leadership: &Leadership| {

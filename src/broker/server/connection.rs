@@ -5,6 +5,9 @@
 //! ([`Overlap`]). If the client reads a response slowly, requests that have begun still continue, because one may hold
 //! a lock that others wait for.
 //!
+//! Produce requests that are in the socket together are gathered, up to [`GATHERED`] bytes: their batches share a write
+//! to the log, and their responses a write to the socket. The connection never waits for more of them.
+//!
 //! At most [`PIPELINED`] requests of a connection are in progress. No further request is read while those and their
 //! responses hold [`HELD`] bytes. It stays in the socket, so a client that sends faster than it reads is slowed down. A
 //! client that does not read at all is disconnected after `connections.max.idle.ms`, or when the broker stops. An
@@ -17,11 +20,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use strandline_broker::{Broker, Connection, Identity, Listener, Reply, ReplyFuture};
+use strandline_broker::{Broker, Connection, Gathering, Identity, Listener, Reply, ReplyFuture};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
@@ -40,6 +43,8 @@ const PIPELINED: usize = 64;
 /// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
 /// One request is always read.
 const HELD: usize = 1 << 20;
+/// After how many bytes of produce requests no more are gathered.
+const GATHERED: usize = 256 << 10;
 /// The largest response that is copied, to be written together with the one before it.
 const JOINED: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
@@ -108,6 +113,12 @@ impl Work {
         // Only produce requests wait in large numbers, and a lock keeps their order.
         let alarm = (overlap == Overlap::Produce && !is_first).then(Alarm::default);
         Work { reply, bytes, overlap, has_begun: false, alarm }
+    }
+
+    /// Polls a request of a burst for the first time. It needs no waker, because all are polled when the burst is complete.
+    fn offer(&mut self) -> Poll<Reply> {
+        self.has_begun = true;
+        self.reply.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
@@ -226,47 +237,60 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
     let mut must_close = pin!(place.must_close());
     // While the client is over its quota, no request is read.
     let mut mute = None;
+    // The burst that is being gathered, with its bytes so far.
+    let mut gathering: Option<(Gathering<'_>, usize)> = None;
     loop {
         if let Some(login) = &connection.login {
             reader.limit(login.largest_frame());
         }
         tokio::select! {
             biased;
-            reply = next_reply(&mut slots), if !slots.is_empty() => {
+            reply = next_reply(&mut slots), if !slots.is_empty() && gathering.is_none() => {
                 let time = line.answer(stream, reply, &mut slots).await?;
                 mute = time.map(|time| clock.sleep(time)).or(mute);
             }
             () = async { match mute.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
                 mute = None;
             }
-            frame = reader.next(stream), if mute.is_none() && may_read(&slots) => match frame? {
-                None => return Ok(()),
-                Some(frame) => {
-                    last_request = clock.monotonic();
-                    place.touch(last_request);
-                    let (bytes, overlap) = (frame.len(), Overlap::of(*listener, &frame));
-                    if !may_begin(slots.iter(), overlap) {
-                        let (broker, connection) = (broker.clone(), connection.clone());
-                        let arrived = last_request;
-                        // The broker receives the frame when this future is polled for the first time.
-                        let reply: ReplyFuture =
-                            Box::pin(async move { broker.handle_late(&connection, frame, arrived).await });
-                        slots.push_back(Slot::Working(Work::new(reply, bytes, overlap, false)));
-                        continue;
-                    }
-                    let mut work = Work::new(broker.handle(connection, frame), bytes, overlap, slots.is_empty());
-                    // The request is polled once here, so that appends happen in the order of the requests.
-                    let first = poll_fn(|context| Poll::Ready(work.poll(context))).await;
-                    match first {
-                        Poll::Ready(reply) if slots.is_empty() => {
-                            let time = line.answer(stream, reply, &mut slots).await?;
-                            mute = time.map(|time| clock.sleep(time));
-                        }
-                        Poll::Ready(reply) => slots.push_back(Slot::Done(reply)),
-                        Poll::Pending => slots.push_back(Slot::Working(work)),
-                    }
+            frame = reader.next(stream), if mute.is_none() && may_read(&slots) => {
+                let burst = gathering.take();
+                let Ok(Some(frame)) = frame else {
+                    drop(burst);
+                    Box::pin(finish_appends(connection, &mut slots, shutdown)).await;
+                    return frame.map(drop).map_err(Ended::Frame);
+                };
+                last_request = clock.monotonic();
+                place.touch(last_request);
+                let (bytes, overlap) = (frame.len(), Overlap::of(*listener, &frame));
+                if !may_begin(slots.iter(), overlap) {
+                    let (broker, connection) = (broker.clone(), connection.clone());
+                    let arrived = last_request;
+                    // The broker receives the frame when this future is polled for the first time.
+                    let reply: ReplyFuture =
+                        Box::pin(async move { broker.handle_late(&connection, frame, arrived).await });
+                    slots.push_back(Slot::Working(Work::new(reply, bytes, overlap, false)));
+                    continue;
                 }
-            },
+                let has_more = overlap == Overlap::Produce && reader.has_more();
+                let burst = burst.or_else(|| has_more.then(|| (connection.gather(), 0)));
+                let mut work = Work::new(broker.handle(connection, frame), bytes, overlap, slots.is_empty());
+                // The request is polled once here, so that appends happen in the order of the requests.
+                let first = match burst {
+                    Some(_) => work.offer(),
+                    None => poll_fn(|context| Poll::Ready(work.poll(context))).await,
+                };
+                let burst = burst.map(|(burst, so_far)| (burst, so_far + bytes));
+                gathering = burst.filter(|(_, so_far)| has_more && first.is_pending() && *so_far < GATHERED);
+                match first {
+                    Poll::Ready(reply) if slots.is_empty() => {
+                        let time = line.answer(stream, reply, &mut slots).await?;
+                        mute = time.map(|time| clock.sleep(time));
+                    }
+                    Poll::Ready(reply) => slots.push_back(Slot::Done(reply)),
+                    Poll::Pending => slots.push_back(Slot::Working(work)),
+                }
+            }
+            () = std::future::ready(()), if gathering.is_some() => gathering = None,
             () = async { match idle_timer.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
                 // One timer serves many requests. When it fires, it is restarted with the time that remains since the
                 // last request.
@@ -293,6 +317,20 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
     tokio::select! {
         ended = drain => ended,
         () = clock.sleep(DRAIN) => Ok(()),
+    }
+}
+
+/// Appends the batches that were read before the connection ended. A producer with acks=0 does not wait for that.
+async fn finish_appends(connection: &Connection, slots: &mut VecDeque<Slot>, shutdown: &Shutdown) {
+    if !slots.iter().any(|slot| matches!(slot, Slot::Working(Work { overlap: Overlap::Produce, has_begun: true, .. })))
+    {
+        return;
+    }
+    tokio::select! {
+        biased;
+        never = work_on(slots) => match never {},
+        () = connection.appended() => {}
+        () = shutdown.begun() => {}
     }
 }
 

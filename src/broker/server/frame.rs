@@ -171,6 +171,11 @@ impl FrameReader {
         self.most = most;
     }
 
+    /// Returns whether the next request has begun to arrive, as far as that is known without a read.
+    pub fn has_more(&self) -> bool {
+        !self.stash.is_empty()
+    }
+
     /// Returns the next complete request without its length field; `None` if the client closed the connection between
     /// two frames.
     pub async fn next<S: AsyncRead + Unpin + ?Sized>(&mut self, stream: &mut S) -> Result<Option<Bytes>, FrameError> {

@@ -13,6 +13,7 @@
 //!   records   exactly one batch per partition; only Kafka's tools may write to internal topics
 //!   a repeat  of one of a producer's last five batches gets the offset of the original, and waits in the same way
 //!   in order  an idempotent producer's batches after one with a retriable error get that error: `refused_batches.rs`
+//!   together  requests that have arrived together share one write for each partition: `burst.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
 //!             to the transaction: `broker/first_batches.rs`. Such a batch needs a transactional id in the request
@@ -27,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{Timestamp, TopicPartition, Uuid};
-use strandline_log::{Admission, AppendError, FirstBatch, Guard, Origin};
+use strandline_log::{Admission, AppendError, AppendInfo, FirstBatch, Guard, Origin};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
 use strandline_metadata::topic_name;
 use strandline_metrics::traffic::Flow;
@@ -41,6 +42,7 @@ use strandline_replica::{LeaderHint, Partition, Replication, Waiter, WriteError}
 
 use super::{Context, Outcome};
 use crate::Node;
+use crate::burst::{Appended, Offer, Step};
 use crate::coordinators::Transactions;
 use crate::coordinators::first_batches::{Guarded, Joining};
 use crate::metadata::{ClusterMetadata, TopicRef};
@@ -76,6 +78,7 @@ pub(super) async fn handle(
     context.count_bytes(PRODUCER_BYTE_RATE, records.map(|records| records.len()).sum());
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut pending = Vec::new();
+    let burst = context.connection.offer(|| offer(context, &request)).await;
     let mut turn = context.connection.turn.lock().await;
     let transaction = match &request.transactional_id {
         Some(id) => Some(guards(partitions, context, id, &request.topic_data).await),
@@ -91,17 +94,28 @@ pub(super) async fn handle(
             let first = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
             let sequence = first.and_then(|batch| Sequence::of(&batch));
             let named = (topic.name.clone(), topic.topic_id, data.index);
-            let result = match refused.or_else(|| turn.check(&named, sequence?)) {
-                Some(code) => refuse(data.index, code, None),
-                None => {
-                    let of = topic_ref(context, &topic.name, topic.topic_id);
-                    let guards = transaction.as_ref().and_then(|guards| guards.as_ref().ok());
-                    let (response, wait) = append(partitions, context, of, guards, request.acks, data).await;
-                    let place = (responses.len(), results.len());
-                    pending.extend(wait.map(|(partition, append)| Pending { place, partition, append }));
-                    response
+            let of = topic_ref(context, &topic.name, topic.topic_id);
+            let step = burst.as_ref().map(|burst| (burst, burst.lock().step(&named)));
+            let joined = match step {
+                Some((_, Step::Done(appended))) => Some(appended),
+                Some((burst, Step::Join(batches))) if !turn.has(&named) => {
+                    let appended = append_joined(partitions, of, data.index, request.acks, &batches).await;
+                    burst.lock().joined(&named, appended)
                 }
+                _ => None,
             };
+            let (result, wait) = match joined {
+                Some(appended) => appended,
+                None => match refused.or_else(|| turn.check(&named, sequence?)) {
+                    Some(code) => (refuse(data.index, code, None), None),
+                    None => {
+                        let guards = transaction.as_ref().and_then(|guards| guards.as_ref().ok());
+                        append(partitions, context, of, guards, request.acks, data).await
+                    }
+                },
+            };
+            let place = (responses.len(), results.len());
+            pending.extend(wait.map(|(partition, append)| Pending { place, partition, append }));
             if let Some(sequence) = sequence {
                 turn.note(named, sequence, result.error_code);
             }
@@ -113,7 +127,7 @@ pub(super) async fn handle(
             partition_responses: results,
         });
     }
-    drop(turn);
+    drop((turn, burst));
     if !pending.is_empty() {
         let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         wait_for_replicas(&partitions.node, pending, timeout, &mut responses).await;
@@ -129,6 +143,21 @@ pub(super) async fn handle(
             Outcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
         }
     }
+}
+
+/// Returns the batches of a request if all of them may share a write with those of others.
+fn offer(context: &Context, request: &ProduceRequest) -> Option<Offer> {
+    if request.transactional_id.is_some() || !(-1..=1).contains(&request.acks) {
+        return None;
+    }
+    let mut batches = Vec::new();
+    for topic in &request.topic_data {
+        for data in &topic.partition_data {
+            let batch = one_batch(data.records.clone().filter(|_| !data.mirror.is_set)?, false).ok()?;
+            batches.push(((topic.name.clone(), topic.topic_id, data.index), batch));
+        }
+    }
+    Some(Offer { kind: (context.version, request.acks), batches })
 }
 
 /// Verifies the batches of a transaction, or adds their partitions to it. Returns the guards to append them with.
@@ -261,7 +290,7 @@ async fn append(
     guards: Option<&HashMap<TopicPartition, Guarded>>,
     acks: i16,
     data: PartitionProduceData,
-) -> (PartitionProduceResponse, Option<(Arc<Partition>, Replication)>) {
+) -> Appended {
     let partition = match find(partitions, topic, data.index).await {
         Ok(found) => found,
         Err(code) => return (refuse(data.index, code, None), None),
@@ -286,50 +315,69 @@ async fn append(
     };
     let now = partitions.node.clock.now();
     let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
-    let appended = partition.append_admitted(batch, admission, now, acks == -1);
-    match appended.map(|(appended, wait)| (appended, wait.filter(|_| acks == -1))) {
-        Ok((appended, wait)) => {
-            let response = PartitionProduceResponse {
-                index: data.index,
-                base_offset: appended.first_offset,
-                log_append_time_ms: appended.log_append_time,
-                log_start_offset: appended.log_start_offset,
-                ..Default::default()
-            };
-            (response, wait.map(|append| (partition, append)))
-        }
-        Err(error) => {
-            let code = error.code();
-            if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
-                traffic.add(Flow::FailedProduces, 1);
-            }
-            let mut response = refuse(data.index, code, Some(error.to_string()));
-            // If a batch was read and then refused, the response has the log start offset. If it could not be read or
-            // stored, it has none.
-            if !UNREAD.contains(&code) {
-                response.log_start_offset = partition.log_start_offset();
-            }
-            if let WriteError::Log(
-                AppendError::InvalidRecord { record_errors, .. } | AppendError::InvalidTimestamp { record_errors, .. },
-            ) = error
-            {
-                let errors = record_errors.into_iter().map(|error| BatchIndexAndErrorMessage {
-                    batch_index: error.batch_index,
-                    batch_index_error_message: Some(Str::from(error.message)),
-                });
-                response.record_errors = errors.collect();
-            }
-            (response, None)
-        }
+    match partition.append_admitted(batch, admission, now, acks == -1) {
+        Ok(appended) => accept(partition, acks, appended),
+        Err(error) => (refuse_append(&partition, &error), None),
     }
 }
 
+/// Appends the batches of several requests with one write. Returns nothing if each must be appended alone.
+async fn append_joined(
+    partitions: &Partitions,
+    topic: TopicRef<'_>,
+    index: i32,
+    acks: i16,
+    batches: &[Bytes],
+) -> Vec<Appended> {
+    let found = find(partitions, topic, index).await.ok();
+    let Some(partition) = found.filter(|found| !topic_name::is_internal(&found.id().topic)) else { return Vec::new() };
+    let appended: Vec<Appended> = match partition.append_joined(batches, partitions.node.clock.now(), acks == -1) {
+        Ok(all) => all.into_iter().map(|appended| accept(partition.clone(), acks, appended)).collect(),
+        Err(error) => batches.iter().map(|_| (refuse_append(&partition, &error), None)).collect(),
+    };
+    if let Some(traffic) = partition.traffic() {
+        traffic.add(Flow::Produces, appended.len() as u64);
+    }
+    appended
+}
+
+fn accept(partition: Arc<Partition>, acks: i16, (appended, wait): (AppendInfo, Option<Replication>)) -> Appended {
+    let response = PartitionProduceResponse {
+        index: partition.id().partition,
+        base_offset: appended.first_offset,
+        log_append_time_ms: appended.log_append_time,
+        log_start_offset: appended.log_start_offset,
+        ..Default::default()
+    };
+    (response, wait.filter(|_| acks == -1).map(|append| (partition, append)))
+}
+
+fn refuse_append(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {
+    let code = error.code();
+    if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+        traffic.add(Flow::FailedProduces, 1);
+    }
+    let mut response = refuse(partition.id().partition, code, Some(error.to_string()));
+    // If a batch was read and then refused, the response has the log start offset. If it could not be read or stored, it
+    // has none.
+    if !UNREAD.contains(&code) {
+        response.log_start_offset = partition.log_start_offset();
+    }
+    if let WriteError::Log(
+        AppendError::InvalidRecord { record_errors, .. } | AppendError::InvalidTimestamp { record_errors, .. },
+    ) = error
+    {
+        let errors = record_errors.iter().map(|error| BatchIndexAndErrorMessage {
+            batch_index: error.batch_index,
+            batch_index_error_message: Some(Str::from(error.message.clone())),
+        });
+        response.record_errors = errors.collect();
+    }
+    response
+}
+
 /// Appends the batches of a mirror. Returns the response, and what to wait for before it is sent.
-fn append_mirrored(
-    partition: Arc<Partition>,
-    data: PartitionProduceData,
-    now: Timestamp,
-) -> (PartitionProduceResponse, Option<(Arc<Partition>, Replication)>) {
+fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> Appended {
     let offsets = (data.mirror.expected_end, data.mirror.log_start);
     let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
     let (response, log_start_offset) = (refuse(data.index, ErrorCode::NONE, None), partition.log_start_offset());

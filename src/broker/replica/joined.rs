@@ -1,0 +1,41 @@
+//! Appends the batches of several requests with one write.
+
+use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_log::{AppendError, AppendInfo};
+use strandline_record::Batch;
+
+use super::error::WriteError;
+use super::partition::{PLAIN, Partition, Replication};
+
+impl Partition {
+    /// Appends single batches of producers without transactions, and returns for each what
+    /// [`Partition::append_admitted`] would. If one of them is refused or a duplicate, it appends nothing and returns no
+    /// results: then each must be appended alone.
+    ///
+    /// # Errors
+    /// The disk has failed, for all of them.
+    pub fn append_joined(
+        &self,
+        batches: &[Bytes],
+        now: Timestamp,
+        all: bool,
+    ) -> Result<Vec<(AppendInfo, Option<Replication>)>, WriteError> {
+        let appended = self.append_with(PLAIN, all, |log| log.append_joined(batches, self.leader_epoch(), PLAIN, now));
+        let (whole, replication) = match appended {
+            Ok((whole, replication)) if !whole.duplicate => (whole, replication),
+            // They may be in the log although its sync has failed, so they must not be appended again.
+            Err(error @ WriteError::Log(AppendError::Storage(_))) => return Err(error),
+            _ => return Ok(Vec::new()),
+        };
+        let mut next = whole.first_offset;
+        let part = |batch: Batch<'_>| {
+            let first_offset = next;
+            next += i64::from(batch.last_offset_delta()) + 1;
+            let appended = AppendInfo { first_offset, last_offset: next - 1, size: batch.size_in_bytes(), ..whole };
+            (appended, replication.map(|replication| Replication { offset: next, ..replication }))
+        };
+        // The log has parsed each of them.
+        Ok(batches.iter().filter_map(|frame| Batch::parse(frame).ok()).map(part).collect())
+    }
+}
