@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cluster_failures import by_itself, hung, killed
-from cluster_load import KINDS, loaded, running, starting
+from cluster_load import KINDS, ages, running, starting
 from measures import Sizes
 from process import give_room
 from report import Figures
@@ -14,7 +14,7 @@ from report import Figures
 def cluster(kind: str, folder: Path, sizes: Sizes) -> Iterator[Figures]:
     """Yield all figures of three brokers of one kind. Each run of the failures has new brokers."""
     with running(KINDS[kind], folder / "load") as three:
-        yield from loaded(kind, three, sizes)
+        yield from ages(kind, three, sizes)
     for run in range(sizes.runs):
         give_room(folder)
         started = time.monotonic()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, PartitionMetadata
-from measures import LOAD, TABLES, Sizes, latency, measured, named
+from measures import LOAD, Sizes, latency, measured, named
 from process import cpu_seconds, resident_mib
 from report import Figures
 
@@ -103,32 +103,18 @@ def starting(kind: str, three: Three, started: float) -> Figures:
     return {"three start": seconds * 1e3, "three resident": sum(map(resident_mib, three.pids().values()))}
 
 
-def produced(three: Three, topic: str, count: int, size: int, client: Path, *batch: int) -> Figures:
+def produced(three: Three, topic: str, count: int, size: int, batch: int) -> Figures:
     """Produce with acks=all, and return the cost for all brokers."""
     # Otherwise the system would still write the data of the previous step.
     os.sync()
     before = three.cpu()
-    runs = [1] if client == TABLES else []
-    figures = measured(client, *runs, "produce", three.bootstrap, topic, count, size, *batch)
+    figures = measured(LOAD, "produce", three.bootstrap, topic, count, size, batch)
     cpu = (three.cpu() - before) / (count * size / 1e9)
     return {"cpu": cpu, "rate": figures["mb_per_second"]}
 
 
-def loaded(kind: str, three: Three, sizes: Sizes) -> Iterator[Figures]:
-    """Return the cost of producing for all brokers, and the age of records when they are read."""
-    create(three, "warm")
-    produced(three, "warm", sizes.produced // 2, 1024, LOAD, 1_000_000)
-    # Enough small records, so that the first second does not dominate the result.
-    for name, count, size, client, *batch in (
-        ("1 KiB", sizes.produced // 2, 1024, LOAD, 1_000_000),
-        ("16 KiB batches", sizes.small_batches // 8, 1024, LOAD, 16 << 10),
-        ("100 B", sizes.produced * 2, 100, LOAD, 1_000_000),
-        ("table", sizes.produced * 2, 100, TABLES),
-    ):
-        topic = name.replace(" ", "-")
-        create(three, topic)
-        for _ in range(sizes.runs):
-            yield named(f"three {name} {{}}", produced(three, topic, count, size, client, *batch))
+def ages(kind: str, three: Three, sizes: Sizes) -> Iterator[Figures]:
+    """Return the age of records when they are read."""
     if kind == "strandline":
         # Three Apache Kafka brokers on two cores cannot sustain this rate, so the consumer would never reach the end.
         for run in range(sizes.runs):

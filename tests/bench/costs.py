@@ -1,8 +1,9 @@
-"""The broker's cost and its tail, beside Apache Kafka, on a machine that nothing has prepared.
+"""The broker's costs, beside Apache Kafka, on a machine that nothing has prepared.
 
-    costs.py [--runs 5] [--peers kafka|strandline|both] [--only large,small,...] [--set KEY=VALUE] [--write]
+    costs.py [--runs 5] [--peers kafka|strandline|both] [--only large,replicated,...] [--set KEY=VALUE] [--write]
 
-Each run starts new brokers, and the two kinds take turns. The table has the median and the range of the runs.
+Each run starts new brokers, and the two kinds take turns. The tables have the median and the range of the runs.
+The first one has the figures of README: `--only starting,large,replicated`.
 """
 
 import argparse
@@ -21,31 +22,33 @@ import cluster_failures
 import cluster_load
 import measures
 import run
-from measures import FULL, GROUPS, LOAD, RECORD, TABLES, load, loaded, measured, measured_runs
+from measures import FULL, GROUPS, RECORD, TABLES, load, loaded, measured, measured_runs
 from process import raise_file_limit
 from report import RUNS, Figures, Row, collected, of_brokers, publish, shown
 
 from support.brokers import Broker
 from support.topics import create, wake_groups
 
-# Records of 1 KiB in 5 GB, and in the part of them that is read again.
-PRODUCED, READ = 4_883_000, 1_000_000
+# Records of 1 KiB in 5 GB, in the part of them that is read again, and in 2 GB.
+PRODUCED, READ, REPLICATED = 4_883_000, 1_000_000, 1_953_000
 # With these settings the controller takes a silent broker for dead after two seconds.
 SHORT_SESSIONS = {"broker.session.timeout.ms": "2000", "broker.heartbeat.interval.ms": "400"}
 
-ROWS = [
+COSTS = [
+    Row("start", "start to first answer", "ms"),
+    Row("resident", "idle resident memory", "MiB"),
     Row("large cpu", "produce 5 GB of 1 KiB records, broker CPU", "s/GB"),
     Row("large rate", "the same, throughput", "MB/s", more_is_better=True),
     Row("replay cpu", "read the first of these 5 GB again, broker CPU", "s/GB"),
     Row("replay rate", "the same, throughput", "MB/s", more_is_better=True),
-    Row("small cpu", "produce 5 GB in batches of 16 KiB, broker CPU", "s/GB"),
-    Row("p99", "three replicas, 50,000 records of 1,000 B a second for a minute, p99", "ms"),
+    Row("three cpu", "produce 2 GB to three replicas, CPU of all brokers", "s/GB"),
+    Row("three rate", "the same, throughput", "MB/s", more_is_better=True),
+]
+OTHERS = [
     Row("arrow", "our client reads 1 KiB records over TCP to Arrow", "MB/s", more_is_better=True),
     Row("hung", "a leader hangs, with short sessions: longest gap between acknowledgements", "s"),
     Row("left", "a member leaves a group of 100: until it is stable", "s"),
     Row("connections", "5,000 idle connections, more memory", "MiB"),
-    Row("start", "start to first answer", "ms"),
-    Row("resident", "idle resident memory", "MiB"),
 ]
 
 
@@ -85,18 +88,11 @@ def large(peer: Peer) -> Figures:
     return {f"{step} {name}": figures[key] for step, figures in found.items() for name, key in names.items()}
 
 
-def small(peer: Peer) -> Figures:
-    """Produce small batches."""
-    with peer.one() as broker:
-        create(broker.bootstrap, "small")
-        return {"small cpu": loaded("produce", broker, "small", PRODUCED, RECORD, 16 << 10)["cpu_per_gb"]}
-
-
-def steady(peer: Peer) -> Figures:
-    """Produce at a steady rate to three replicas."""
+def replicated(peer: Peer) -> Figures:
+    """Produce large batches to three replicas."""
     with peer.three({}) as three:
-        cluster_load.create(three, "steady")
-        return {"p99": measured(LOAD, "steady", three.bootstrap, "steady", 60, 50_000, 1_000)["p99"]}
+        cluster_load.create(three, "large")
+        return measures.named("three {}", cluster_load.produced(three, "large", REPLICATED, RECORD, 1_000_000))
 
 
 def arrow(peer: Peer) -> Figures:
@@ -124,20 +120,20 @@ def left(peer: Peer) -> Figures:
 
 
 MEASURES: dict[str, Callable[[Peer], Figures]] = {
-    **{measure.__name__: measure for measure in (large, small, steady, arrow, hung, left)},
+    **{measure.__name__: measure for measure in (large, replicated, arrow, hung, left)},
     "connections": lambda peer: measures.connections(peer.start, peer.folder, FULL),
     "starting": lambda peer: measures.starting(peer.start, peer.folder),
 }
 
 
 def main() -> None:
-    """Measure, and print or write the table."""
+    """Measure, and print or write the tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--peers", choices=["both", "kafka", "strandline"], default="both")
     parser.add_argument("--only", default=",".join(MEASURES), help="which measures, by comma")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
-    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="write the tables into docs/benchmarks.md")
     chosen = parser.parse_args()
     os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
     raise_file_limit()
@@ -152,7 +148,9 @@ def main() -> None:
             print(f"{name}: " + ", ".join(f"{key} {shown(value)}" for key, value in figures.items()), flush=True)
             for key, value in figures.items():
                 found[name][key].append(value)
-    publish("costs", of_brokers("", ROWS, found), write=chosen.write)
+    for mark, rows in (("costs", COSTS), ("others", OTHERS)):
+        if table := of_brokers("", rows, found):
+            publish(mark, table, write=chosen.write)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ import cluster_load
 import costs
 import measures
 from cluster_failures import KILLED, longest_gap
-from measures import FULL, LOAD, PYTHON, SCHEMAS, measured, measured_runs
+from measures import FULL, PYTHON, SCHEMAS, measured, measured_runs
 from report import Figures, cell, collected
 from run import strandline
 
@@ -36,7 +36,7 @@ def three(folder: Path) -> Figures:
     figures: Figures = {}
     with cluster_load.running(Ours, folder) as brokers:
         for name, count, batch in (("warm", 30_000, 10**6), ("1 KiB", 300_000, 10**6), ("small", 60_000, 16 << 10)):
-            found = cluster_load.produced(brokers, name.replace(" ", "-"), count, 1024, LOAD, batch)
+            found = cluster_load.produced(brokers, name.replace(" ", "-"), count, 1024, batch)
             figures |= {f"{name} {figure}": found[figure] for figure in ("cpu", "rate") if name != "warm"}
         cluster_load.create(brokers, "killed")
         figures["killed"] = longest_gap(brokers, "killed", "KILL", 30)
