@@ -1,7 +1,7 @@
 //! The schemas under which a producer writes keys and values. Each is compiled and registered once.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -66,9 +66,9 @@ struct Entry {
     declared: Arc<Declared>,
 }
 
-/// The schemas of a producer, by topic.
+/// The schemas of a producer, by topic. Each record looks up its topic, and comparing a few names costs less than hashing one.
 #[derive(Default)]
-pub(crate) struct Schemas(Mutex<HashMap<String, Vec<Entry>>>);
+pub(crate) struct Schemas(Mutex<BTreeMap<String, Vec<Entry>>>);
 
 impl Schemas {
     fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<Declared>> {

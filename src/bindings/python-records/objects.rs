@@ -4,10 +4,10 @@
 use std::cell::RefCell;
 
 use pyo3::exceptions::PyException;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyType};
+use pyo3::{PyTypeInfo, intern};
 use strandline_codecs::declared::{Datum, Declared, Each, Fit, Parts};
 use strandline_python_names as names;
 
@@ -24,8 +24,14 @@ static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
 /// An interrupt, such as Ctrl-C.
 pub(crate) fn write(declared: &Declared, value: &Bound<'_, PyAny>, fit: Fit, out: &mut Vec<u8>) -> PyResult<Written> {
     let interrupt = RefCell::new(None);
-    let written = Object(value, &interrupt).visit(&mut |datum| declared.write(datum, fit, out));
+    let written = Object(value, &interrupt).visit(|datum| declared.write(datum, fit, out));
     interrupt.into_inner().map_or(Ok(written), Err)
+}
+
+/// Returns the value if it has exactly this type. Unlike `cast_exact`, it creates no error otherwise.
+#[inline(always)]
+fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
+    value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
 }
 
 /// An object, with the place for an interrupt that occurs while it is read.
@@ -33,14 +39,15 @@ struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a RefCell<Option<PyErr>>);
 
 impl Parts for Object<'_, '_> {
     fn each(&self, each: Each<'_>) -> Written {
-        if let Ok(items) = self.0.cast_exact::<PyList>() {
-            return items.iter().try_for_each(|it| Object(&it, self.1).visit(&mut |item| each(Datum::Null, item)));
+        if let Some(items) = exact::<PyList>(self.0) {
+            return items.iter().try_for_each(|it| Object(&it, self.1).visit(|item| each(Datum::Null, item)));
         }
-        for (key, value) in self.0.cast_exact::<PyDict>().into_iter().flatten() {
+        let Some(dict) = exact::<PyDict>(self.0) else { return Ok(()) };
+        for (key, value) in dict {
             let value = Object(&value, self.1);
-            match key.cast_exact::<PyString>().map(|name| name.to_str()) {
-                Ok(Ok(name)) => value.visit(&mut |value| each(Datum::Text(name), value))?,
-                _ => Object(&key, self.1).visit(&mut |key| value.visit(&mut |value| each(key, value)))?,
+            match exact::<PyString>(&key).map(|name| name.to_str()) {
+                Some(Ok(name)) => value.visit(|value| each(Datum::Text(name), value))?,
+                _ => Object(&key, self.1).visit(|key| value.visit(|value| each(key, value)))?,
             }
         }
         Ok(())
@@ -48,35 +55,42 @@ impl Parts for Object<'_, '_> {
 }
 
 impl Object<'_, '_> {
-    fn visit(&self, take: Take<'_>) -> Written {
+    /// Calls `take` with the object. It is inlined into the loops over the parts, so a scalar costs no further call.
+    #[inline(always)]
+    fn visit(&self, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
         let value = self.0;
-        if let Ok(Ok(text)) = value.cast_exact::<PyString>().map(|text| text.to_str()) {
-            take(Datum::Text(text))
+        let datum = if let Some(Ok(text)) = exact::<PyString>(value).map(|text| text.to_str()) {
+            Datum::Text(text)
         } else if value.is_exact_instance_of::<PyInt>()
             && let Ok(number) = value.extract::<i64>()
         {
-            take(Datum::Int(number.into()))
-        } else if let Ok(number) = value.cast_exact::<PyFloat>() {
-            take(Datum::Float(number.value()))
+            Datum::Int(number.into())
+        } else if let Some(number) = exact::<PyFloat>(value) {
+            Datum::Float(number.value())
         } else if value.is_none() {
-            take(Datum::Null)
-        } else if let Ok(truth) = value.cast_exact::<PyBool>() {
-            take(Datum::Bool(truth.is_true()))
+            Datum::Null
+        } else if let Some(truth) = exact::<PyBool>(value) {
+            Datum::Bool(truth.is_true())
         } else if value.is_exact_instance_of::<PyDict>() {
-            take(Datum::Map(self, ""))
+            Datum::Map(self, "")
         } else if value.is_exact_instance_of::<PyList>() {
-            take(Datum::List(self))
-        } else if let Ok(bytes) = value.cast_exact::<PyBytes>() {
-            take(Datum::Bytes(bytes.as_bytes()))
+            Datum::List(self)
+        } else if let Some(bytes) = exact::<PyBytes>(value) {
+            Datum::Bytes(bytes.as_bytes())
         } else {
-            self.other(take).unwrap_or_else(|error| {
-                let shown = format!("an object that raises {error}");
-                if !error.is_instance_of::<PyException>(value.py()) {
-                    self.1.replace(Some(error));
-                }
-                take(Datum::Other(&shown))
-            })
+            return self.other(&mut take).unwrap_or_else(|error| take(Datum::Other(&self.failure(error))));
+        };
+        take(datum)
+    }
+
+    /// Returns the description of an object that could not be read, and keeps the error if it is an interrupt.
+    #[cold]
+    fn failure(&self, error: PyErr) -> String {
+        let shown = format!("an object that raises {error}");
+        if !error.is_instance_of::<PyException>(self.0.py()) {
+            self.1.replace(Some(error));
         }
+        shown
     }
 
     #[inline(never)]

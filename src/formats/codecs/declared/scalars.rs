@@ -113,7 +113,7 @@ impl Writer<'_> {
 
     /// Writes an integer that is within the range of its type.
     #[inline]
-    fn integer(&mut self, node: &Node, number: i128) {
+    pub(super) fn integer(&mut self, node: &Node, number: i128) {
         match node.scalar {
             None if self.form == Json => strandline_json::write::integer(number, self.out),
             None | Some(Scalar::Sint32 | Scalar::Sint64) => put_varint(self.out, zigzag(number as i64)),

@@ -59,6 +59,17 @@ pub(super) fn write(declared: &Declared, datum: Datum<'_>, fit: Fit, out: &mut V
     writer.value(declared.types.root, datum)
 }
 
+/// Returns the wire type of a Protobuf field that is no group.
+#[inline]
+fn wire_type(node: &Node) -> u64 {
+    match node.scalar {
+        Some(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
+        Some(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
+        Some(Scalar::String | Scalar::Bytes) | None => BYTES,
+        Some(_) => 0,
+    }
+}
+
 impl<'a> Writer<'a> {
     /// Writes a value. In Protobuf that is without its tag and its length.
     fn value(&mut self, id: usize, datum: Datum<'_>) -> Written {
@@ -189,15 +200,9 @@ impl<'a> Writer<'a> {
 
     /// Writes a field of Protobuf. The numbers of a list are packed into one value.
     fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> Written {
-        let wire_type = |node: &Node| match node.scalar {
-            Some(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
-            Some(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
-            Some(Scalar::String | Scalar::Bytes) | None => BYTES + u64::from(is_group),
-            Some(_) => 0,
-        };
         let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
         match (&node.kind, datum) {
-            (Type::List(item), Datum::List(parts)) if matches!(wire_type(&self.nodes[*item]), BYTES | GROUP) => {
+            (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
                 return self.several([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
@@ -212,10 +217,11 @@ impl<'a> Writer<'a> {
             (_, Datum::Json(json)) => return self.json(json, &mut |this, it| this.tagged(number, is_group, id, it)),
             _ => {}
         }
-        put_varint(self.out, tag | wire_type(node));
+        let wire_type = if is_group { GROUP } else { wire_type(node) };
+        put_varint(self.out, tag | wire_type);
         let start = self.out.len();
         self.value(id, datum)?;
-        match wire_type(node) {
+        match wire_type {
             _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(before),
             BYTES => self.insert(start, self.out.len() - start),
             GROUP => put_varint(self.out, tag | (GROUP + 1)),
@@ -234,6 +240,7 @@ impl<'a> Writer<'a> {
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
             let (found, from) = (if is_next { Some(next) } else { record.by_name.get(name).copied() }, self.out.len());
             let written = match (found, record.others, part) {
+                (Some(at), ..) if self.unconverted(&fields[at], part) => Ok(()),
                 (Some(at), ..) => self.field(&fields[at], part, first, fields),
                 (None, Some(kind), _) => {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
@@ -280,6 +287,39 @@ impl<'a> Writer<'a> {
         }
         written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
         Ok(())
+    }
+
+    /// Writes a Protobuf field whose value needs no conversion, as most do. Otherwise it returns false and writes nothing.
+    #[inline(always)]
+    fn unconverted(&mut self, field: &Field, datum: Datum<'_>) -> bool {
+        let node = &self.nodes[field.kind];
+        let tag = |out: &mut Vec<u8>| put_varint(out, u64::from(field.number) << 3 | wire_type(node));
+        match (&node.kind, datum) {
+            _ if self.form != Protobuf || field.oneof.is_some() => return false,
+            (Type::Text, Datum::Text(text)) => {
+                tag(self.out);
+                put_varint(self.out, text.len() as u64);
+                self.out.extend_from_slice(text.as_bytes());
+            }
+            (Type::Int(least, greatest), Datum::Int(number)) if (*least..=*greatest).contains(&number) => {
+                tag(self.out);
+                self.integer(node, number);
+            }
+            (Type::Double, Datum::Float(number)) if !number.is_nan() => {
+                tag(self.out);
+                self.out.extend_from_slice(&number.to_le_bytes());
+            }
+            (Type::Float, Datum::Float(number)) if f64::from(number as f32) == number => {
+                tag(self.out);
+                self.out.extend_from_slice(&(number as f32).to_le_bytes());
+            }
+            (Type::Bool, Datum::Bool(is_true)) => {
+                tag(self.out);
+                self.out.push(is_true.into());
+            }
+            _ => return false,
+        }
+        true
     }
 
     /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
