@@ -58,8 +58,8 @@ def for_scan(schema: object) -> object:
     if hasattr(schema, "__arrow_c_schema__"):
         return schema
     if not has_columns(schema):
-        wanted = "a pyarrow.Schema, or anything else with __arrow_c_schema__, a pydantic model or a dataclass"
-        raise TypeError(f"schema is {type(schema).__name__}: it must be {wanted}")
+        expected = "a pyarrow.Schema, or anything else with __arrow_c_schema__, a pydantic model or a dataclass"
+        raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}")
     return to_arrow(schema)
 
 
@@ -76,8 +76,8 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
         is_type = isinstance(schema, needs("pyarrow", "a schema of Arrow").DataType)
         kind = kinds.of_arrow(schema if is_type else needs("pyarrow", "").struct([*to_arrow(schema)]), name)
     else:
-        wanted = "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
-        raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {wanted}")
+        expected = "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
+        raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}")
     if form == "protobuf":
         text, defaults = texts.protobuf(kind)
         return text, form, None, [], json.dumps(defaults)

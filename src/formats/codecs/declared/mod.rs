@@ -226,10 +226,10 @@ impl Declared {
         [self.fields_with(&is_text).unwrap_or_default(), self.fields_with(&is_number).unwrap_or_default()]
     }
 
-    fn fields_with(&self, is_wanted: &dyn Fn(&Node) -> bool) -> Option<Vec<String>> {
+    fn fields_with(&self, is_selected: &dyn Fn(&Node) -> bool) -> Option<Vec<String>> {
         let Type::Record(record) = self.types.without_null(self.types.root) else { return None };
-        let wanted = record.fields.iter().filter(|field| is_wanted(self.types.node_without_null(field.kind)));
-        Some(wanted.map(|field| field.name.clone()).collect())
+        let selected = record.fields.iter().filter(|field| is_selected(self.types.node_without_null(field.kind)));
+        Some(selected.map(|field| field.name.clone()).collect())
     }
 
     /// Appends a value, without the [`Declared::prefix`].

@@ -148,10 +148,10 @@ impl Compiled {
 }
 
 /// Returns the indexes of the message with this full name.
-fn path(messages: &[Message], scope: &str, wanted: &str) -> Option<Vec<usize>> {
+fn path(messages: &[Message], scope: &str, full_name: &str) -> Option<Vec<usize>> {
     messages.iter().enumerate().find_map(|(index, message)| match full(scope, &message.name) {
-        name if name == wanted => Some(vec![index]),
-        name => path(&message.messages, &name, wanted).map(|inner| [vec![index], inner].concat()),
+        name if name == full_name => Some(vec![index]),
+        name => path(&message.messages, &name, full_name).map(|inner| [vec![index], inner].concat()),
     })
 }
 

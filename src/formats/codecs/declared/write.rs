@@ -281,7 +281,7 @@ impl<'a> Writer<'a> {
                     self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))?;
                 }
                 (None, Missing::Refused) => {
-                    return Err(format!(".{} is missing: it must be {}", field.name, self.wanted(field.kind)));
+                    return Err(format!(".{} is missing: it must be {}", field.name, self.expected(field.kind)));
                 }
             }
         }
@@ -415,12 +415,12 @@ impl<'a> Writer<'a> {
     fn misfit(&self, id: usize, datum: Datum<'_>) -> String {
         let is_time = matches!((self.declared.types.without_null(id), datum), (Type::Temporal(_), Datum::Int(_)));
         let advice = if is_time { ", and the unit of this number is not certain: give it as a time" } else { "" };
-        format!(" is {datum}: it must be {}{advice}", self.wanted(id))
+        format!(" is {datum}: it must be {}{advice}", self.expected(id))
     }
 
     /// Returns a type as an error shows it.
     #[cold]
-    fn wanted(&self, id: usize) -> String {
+    fn expected(&self, id: usize) -> String {
         let shown = |node: &Node| match &node.kind {
             Type::Enum(symbols) => {
                 format!("one of {:.200}", symbols.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
