@@ -14,6 +14,9 @@ use strandline_python_names as names;
 type Written = Result<(), String>;
 type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
 
+/// How deep [`copied`] follows dicts and lists, which may contain themselves.
+const COPIED_DEPTH: usize = 32;
+
 static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 /// The beginning of 1970, without a zone and in UTC.
 static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
@@ -26,6 +29,21 @@ pub(crate) fn write(declared: &Declared, value: &Bound<'_, PyAny>, fit: Fit, out
     let interrupt = RefCell::new(None);
     let written = Object(value, &interrupt).visit(|datum| declared.write(datum, fit, out));
     interrupt.into_inner().map_or(Ok(written), Err)
+}
+
+/// Returns a copy that later changes of the dicts and lists in a value do not reach. Returns `None` if the value has another
+/// object that may change, which Python marks by giving it no hash, or if it is nested too deep.
+pub(crate) fn copied<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bound<'py, PyAny>> {
+    let part = |part: Bound<'py, PyAny>| (depth < COPIED_DEPTH).then(|| copied(&part, depth + 1))?;
+    if let Some(dict) = exact::<PyDict>(value) {
+        let copy = PyDict::new(value.py());
+        dict.iter().try_for_each(|(key, item)| copy.set_item(key, part(item)?).ok())?;
+        Some(copy.into_any())
+    } else if let Some(items) = exact::<PyList>(value) {
+        PyList::new(value.py(), items.iter().map(part).collect::<Option<Vec<_>>>()?).ok().map(Bound::into_any)
+    } else {
+        (value.is_exact_instance_of::<PyString>() || value.hash().is_ok()).then(|| value.clone())
+    }
 }
 
 /// Returns the value if it has exactly this type. Unlike `cast_exact`, it creates no error otherwise.

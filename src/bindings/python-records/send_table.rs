@@ -95,12 +95,18 @@ enum Schema {
     OfTopic(SchemaType),
 }
 
+/// The data of a table.
+enum Rows {
+    Read(Batches, TableOptions),
+    /// A list that is read once the latest schema of its topic is known, because it needs no inference if it fits that schema.
+    Objects(Py<PyAny>, TableSpec, SchemaType),
+}
+
 /// A table that is ready to be sent.
 pub(crate) struct Table {
     inner: Arc<Inner>,
     topic: String,
-    batches: Batches,
-    options: TableOptions,
+    rows: Rows,
     /// Those of the keys and of the values.
     schemas: [Schema; 2],
     /// The records of the topic, which inference may read.
@@ -119,7 +125,8 @@ pub(crate) struct Arguments<'a, 'py> {
 }
 
 impl Table {
-    /// Checks the arguments, and begins to read the data. An event loop cannot `wait` for a scan or for the registry.
+    /// Checks the arguments, and begins to read the data. A caller that `waits` cannot change the data before it is sent,
+    /// and has the time to read a whole scan; an event loop does not wait.
     pub(crate) fn new(
         (inner, schemas): (&Arc<Inner>, &Schemas),
         data: &Bound<'_, PyAny>,
@@ -143,7 +150,7 @@ impl Table {
             }
             Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
         };
-        let mut schemas = [schema(key)?, schema(value)?];
+        let schemas = [schema(key)?, schema(value)?];
         let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
         let read = match &schemas[1] {
             Schema::Declared(declared) => {
@@ -156,48 +163,39 @@ impl Table {
                 }
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-                if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None }
+                let read = if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None };
+                read.map(|(batches, options)| Rows::Read(batches, options))
             }
             Schema::OfTopic(kind)
-                if is_list && waits && *kind != SchemaType::Json && !matches!(spec.options.value, Made::Column(_)) =>
+                if is_list && *kind != SchemaType::Json && !matches!(spec.options.value, Made::Column(_)) =>
             {
-                let registry = inner.source.registry().ok_or_else(source::no_registry)?;
-                // Inference reports a registry that fails, after it has checked the rows.
-                let latest = runtime::wait(py, Declared::latest(registry, (&topic, false), *kind))?;
-                let latest = match latest {
-                    Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(self::error(error)),
-                    latest => latest.ok().flatten().filter(Declared::is_unambiguous),
-                };
-                let read = latest.as_ref().map(|it| of_objects(data, &spec, it, Fit::Inferred)).transpose()?.flatten();
-                if let Some(latest) = latest.filter(|_| read.is_some()) {
-                    schemas[1] = Schema::Declared(Arc::new(latest));
-                }
-                read
+                let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
+                rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
             }
             _ => None,
         };
-        let (batches, options) = match read {
-            Some(read) => read,
-            // This may read a whole scan. Its wider columns may not fit a schema that takes those which the scan shows.
-            None if waits && !matches!(schemas[1], Schema::OfTopic(_)) => {
-                spec.apply(arrow_input::import(&names::frames::checked.call(py, (data,))?, &spec)?)?
+        let rows = match read {
+            Some(rows) => rows,
+            None => {
+                // This may read a whole scan. Its wider columns may not fit a schema that takes those which the scan shows.
+                let is_checked = waits && !matches!(schemas[1], Schema::OfTopic(_));
+                let data = if is_checked { names::frames::checked.call(py, (data,))? } else { data.clone() };
+                let (batches, options) = spec.apply(arrow_input::import(&data, &spec)?)?;
+                if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
+                    TablePlan::new(&batches.schema(), &options).map_err(error)?;
+                }
+                Rows::Read(batches, options)
             }
-            None => spec.apply(arrow_input::import(data, &spec)?)?,
         };
-        if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
-            TablePlan::new(&batches.schema(), &options).map_err(error)?;
-        }
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
         let records =
             admin.map(|it| Arc::new(FetchSource::new(it.network().clone(), &topic, it.timeout())) as SharedSource);
-        Ok(Table { inner: inner.clone(), topic, batches, options, schemas, records, pace: spec.pace })
+        Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace })
     }
 
     /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
     pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &Raised) -> PyResult<Bound<'py, PyAny>> {
-        let schema = self.batches.schema();
-        let batches = RecordBatchIterator::new(Interrupted { batches: self.batches, raised: raised.clone() }, schema);
-        report(py, Table { batches: Box::new(batches), ..self }.send(&Thread::Caller(py))?)
+        report(py, self.send(&Thread::Caller(py, raised))?)
     }
 
     /// Sends the table from a thread of the runtime, because reading it may run Python code or take long. If the call is
@@ -217,9 +215,30 @@ impl Table {
     }
 
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
-        let Table { inner, topic, batches, options, schemas, records, pace } = self;
-        let (producer, columns, mut batches) = (inner.sender(), batches.schema(), batches.peekable());
+        let Table { inner, topic, rows, mut schemas, records, pace } = self;
         let registry = || inner.source.registry().ok_or_else(|| SendError::Invalid("there is no registry".to_owned()));
+        let (batches, options) = match rows {
+            Rows::Read(batches, options) => (batches, options),
+            Rows::Objects(rows, spec, kind) => {
+                // Inference reports a registry that refuses, after it has checked the rows.
+                let latest = match thread.wait(Declared::latest(registry()?, (&topic, false), kind))? {
+                    Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
+                    latest => latest.ok().flatten().filter(Declared::is_unambiguous),
+                };
+                Python::attach(|py| {
+                    let rows = rows.into_bound(py);
+                    if let Some(latest) = latest
+                        && let Some(read) = of_objects(&rows, &spec, &latest, Fit::Inferred)?
+                    {
+                        schemas[1] = Schema::Declared(Arc::new(latest));
+                        return Ok(read);
+                    }
+                    spec.apply(arrow_input::import(&rows, &spec)?)
+                })?
+            }
+        };
+        let (producer, columns) = (inner.sender(), batches.schema());
+        let mut batches = thread.interruptible(batches).peekable();
         let mut declared = [None, None];
         for (at, schema) in schemas.iter().enumerate() {
             declared[at] = match schema {
@@ -303,16 +322,23 @@ fn cancelled() -> Stopped {
 }
 
 /// The thread that sends a table.
-enum Thread<'py> {
-    Caller(Python<'py>),
+enum Thread<'a> {
+    Caller(Python<'a>, &'a Raised),
     /// One of the runtime, with what its caller holds while it waits.
     Pool(Weak<()>),
 }
 
 impl Thread<'_> {
+    /// Returns batches that end with the caller's Ctrl-C.
+    fn interruptible(&self, batches: Batches) -> Batches {
+        let Thread::Caller(_, raised) = self else { return batches };
+        let schema = batches.schema();
+        Box::new(RecordBatchIterator::new(Interrupted { batches, raised: (*raised).clone() }, schema))
+    }
+
     /// Waits for a future, until the call is interrupted or cancelled.
     fn wait<T: Send>(&self, mut future: BoxFuture<'_, T>) -> Result<T, Stopped> {
-        if let Thread::Caller(py) = self {
+        if let Thread::Caller(py, _) = self {
             return Ok(runtime::wait(*py, future)?);
         }
         let (handle, mut output) = (tokio::runtime::Handle::current(), None);
@@ -326,7 +352,7 @@ impl Thread<'_> {
     /// Calls `step` until it has a result, or the call is interrupted or cancelled.
     fn steps(&self, step: &mut (dyn FnMut(Duration) -> Option<Result<(), SendError>> + Send)) -> Result<(), Stopped> {
         let caller = match self {
-            Thread::Caller(py) => return Ok(runtime::step_by_step(*py, step)??),
+            Thread::Caller(py, _) => return Ok(runtime::step_by_step(*py, step)??),
             Thread::Pool(caller) => caller,
         };
         while caller.strong_count() > 0 && runtime::running().is_some() {
