@@ -15,7 +15,7 @@ from strandline._sending.frames import OF_OBJECTS
 
 LOG = logging.getLogger("strandline")
 # `src/formats/codecs/given.rs` reads these marks.
-_RESULT = {"strandline.result": ""}
+_RESULT = {"strandline.result": "output_schema"}
 _PLACEHOLDER = {"strandline.placeholder": ""}
 _FRACTIONS = {"strandline.fractions": ""}
 

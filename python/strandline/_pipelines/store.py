@@ -28,7 +28,6 @@ from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.outputs import for_schema, warn_of_float_keys
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import retirement, topic_of
-from strandline._sending.declared import suggestion
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -254,14 +253,7 @@ class Store:
             self._committed_at = monotonic()
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
-        try:
-            sent = self._producer.send_table(topic, table, **options)
-        except (ValueError, errors.SchemaRegistryError) as refusal:
-            # The argument has another name here.
-            refusal.args = tuple(
-                it.replace(" schema=pa.", " output_schema=pa.") if isinstance(it, str) else it for it in refusal.args
-            )
-            raise
+        sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
             # The other rows of a batch or a transaction fail with the one that was refused.
             row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
@@ -269,14 +261,6 @@ class Store:
                 raise error
             shown = printable(table.slice(row, 1))[0]
             sentence = f"pipeline {self.spec.name!r} could not write {shown!r:.300} to {topic}"
-            advice = ""
-            if (
-                options.get("schema") is None
-                and options.get("value_format") not in (None, "json")
-                and isinstance(error, errors.InvalidRequestError)
-            ):
-                declared = suggestion({name: shown[name] for name in options["value"]}, "output_schema")
-                advice = f". Or declare the types that you mean: {declared}"
-            raise PipelineError(f"{sentence}: {error}{advice}") from error
+            raise PipelineError(f"{sentence}: {error}") from error
         ends = self._written.setdefault(topic, {})
         ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})

@@ -21,7 +21,8 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
 const DICTS: &str = "strandline.dicts";
-/// The key in the metadata of a pipeline's column. `python/strandline/_pipelines/outputs.py` sets it and the next two.
+/// The key in the metadata of a pipeline's column, with the name of the argument that declares its schema.
+/// `python/strandline/_pipelines/outputs.py` sets it and the next two.
 const RESULT: &str = "strandline.result";
 /// The key in the metadata of a pipeline's column that may have the type null from a part of an input.
 pub(crate) const PLACEHOLDER: &str = "strandline.placeholder";
@@ -165,19 +166,24 @@ pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType 
     if is_uuid(column) { &DataType::Utf8 } else { all }
 }
 
-/// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted.
-pub fn declaration(columns: &[Field]) -> String {
-    fn fields(all: &mut dyn Iterator<Item = &Field>) -> String {
-        let all: Vec<String> = all.map(|it| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type())))).collect();
-        format!("{{{}}}", all.join(", "))
+/// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted. For Protobuf,
+/// which lacks decimals and dates, it has the types to which they are converted.
+pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
+    fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
+        let field = |it: &Field| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type()), is_protobuf));
+        format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
     }
-    fn spelled(kind: &DataType) -> String {
+    fn spelled(kind: &DataType, is_protobuf: bool) -> String {
         use DataType::*;
         let unit = |unit: &TimeUnit| format!("{:?}", unit.to_string().replace('µ', "u"));
         let (name, arguments) = match &flat(kind) {
             Boolean => ("bool_".to_owned(), String::new()),
-            Struct(own) => ("struct".to_owned(), fields(&mut own.iter().map(AsRef::as_ref))),
-            List(item) => ("list_".to_owned(), spelled(item.data_type())),
+            Struct(own) => ("struct".to_owned(), fields(&mut own.iter().map(AsRef::as_ref), is_protobuf)),
+            List(item) => ("list_".to_owned(), spelled(item.data_type(), is_protobuf)),
+            Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..) if is_protobuf => {
+                ("float64".to_owned(), String::new())
+            }
+            Date32 | Date64 if is_protobuf => ("timestamp".to_owned(), "\"us\", \"UTC\"".to_owned()),
             Timestamp(own, zone) => ("timestamp".to_owned(), unit(own) + if zone.is_some() { ", \"UTC\"" } else { "" }),
             Duration(own) => ("duration".to_owned(), unit(own)),
             Time32(_) | Time64(_) => ("time64".to_owned(), "\"us\"".to_owned()),
@@ -189,11 +195,14 @@ pub fn declaration(columns: &[Field]) -> String {
             }
             kind if kind.is_binary() => ("binary".to_owned(), String::new()),
             kind => match pair_of(kind) {
-                Some((key, value)) => ("map_".to_owned(), format!("{}, {}", spelled(key), spelled(value))),
+                Some((key, value)) => {
+                    ("map_".to_owned(), format!("{}, {}", spelled(key, is_protobuf), spelled(value, is_protobuf)))
+                }
                 None => ("string".to_owned(), String::new()),
             },
         };
         format!("pa.{name}({arguments})")
     }
-    format!("Or declare the types that you mean: schema=pa.schema({})", fields(&mut columns.iter()))
+    let argument = columns.iter().find_map(|it| it.metadata().get(RESULT)).map_or("schema", String::as_str);
+    format!("Or declare the types that you mean: {argument}=pa.schema({})", fields(&mut columns.iter(), is_protobuf))
 }

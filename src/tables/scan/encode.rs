@@ -146,6 +146,7 @@ impl Rows {
         let mut key = self.key.next(&plan.key)?;
         let mut value = self.value.next(&plan.value)?;
         let mut headers: Vec<Header<'_>> = Vec::new();
+        let advice = plan.declaration.as_deref();
         for row in start..self.count {
             headers.clear();
             let mut problem = self.headers.as_ref().and_then(|cells| cells.get(row, &mut headers).err());
@@ -162,7 +163,8 @@ impl Rows {
             });
             let timestamp = self.timestamp.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row));
             let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
-            let made = match (problem, key.get(row), if is_tombstone { Ok(None) } else { value.get(row) }) {
+            let made = match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) })
+            {
                 (None, Ok(key), Ok(value)) => Ok(Record { topic, partition, timestamp, key, value, headers: &headers }),
                 (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
             };
@@ -213,7 +215,7 @@ impl Source {
 
 impl Next<'_> {
     #[inline]
-    fn get(&mut self, row: usize) -> Result<Option<&[u8]>, ClientError> {
+    fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let made = match self {
             Next::Cells(cells) => return Ok(cells.get(row)),
             Next::Object(objects) => objects.write(row).map(Some),
@@ -221,7 +223,10 @@ impl Next<'_> {
                 recipe.write(columns, row, buffer).map(|has| has.then_some(&**buffer))
             }
         };
-        made.map_err(|reason| ClientError::Invalid(reason.into()))
+        made.map_err(|reason| match advice {
+            Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
+            None => ClientError::Invalid(reason.into()),
+        })
     }
 }
 

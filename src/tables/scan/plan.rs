@@ -102,6 +102,8 @@ pub struct TablePlan {
     pub(super) hiding: Option<&'static str>,
     /// The warning about a column of a value with a schema whose types a scan has lost.
     pub(super) untyped: Option<String>,
+    /// If the schema of the values was inferred, the sentence with which the error of a value ends.
+    pub(super) declaration: Option<String>,
 }
 
 /// How to create a key or a value.
@@ -240,6 +242,7 @@ impl TablePlan {
             |name: &str| matches!(options.value, Made::Rest | Made::RestAndKey) && rest.iter().any(|it| it == name);
         Ok(TablePlan {
             untyped: None,
+            declaration: None,
             hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,

@@ -125,7 +125,8 @@ impl TablePlan {
                     fields[at] = given::with_first_cells(&fields[at], cells);
                 }
             }
-            let (untyped, declaration) = (fields.iter().find_map(marks::warning), given::declaration(&fields));
+            let (untyped, declaration) =
+                (fields.iter().find_map(marks::warning), given::declaration(&fields, kind == SchemaType::Protobuf));
             let recipe = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
@@ -147,7 +148,9 @@ impl TablePlan {
                 })
             };
             match recipe.await {
-                Ok(value) => Ok(TablePlan { value, has_schema_id: true, untyped, ..self }),
+                Ok(value) => {
+                    Ok(TablePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
+                }
                 Err(SendError::Invalid(problem)) => Err(SendError::Invalid(format!("{problem}. {declaration}"))),
                 Err(SendError::Registry(RegistryError::Refused { url, code: code @ (409 | 40901), message })) => {
                     Err(RegistryError::Refused { url, code, message: format!("{message}. {declaration}") }.into())
