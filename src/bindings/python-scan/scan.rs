@@ -146,11 +146,12 @@ pub(crate) fn fix<'py>(
     };
     let columns = given.columns.map(columns).transpose()?;
     let schema = match (value, given.schema) {
-        ("json" | "schema" | "debezium", Some(schema)) => Some(parse_schema(schema)?),
+        ("json" | "schema" | "debezium" | "auto", Some(schema)) => Some(parse_schema(schema)?),
         (_, None) => None,
         (value, Some(_)) => {
-            let sentence =
-                format!("schema works only with value=\"json\", \"schema\" or \"debezium\": value is {value:?}");
+            let sentence = format!(
+                "schema works only with value=\"json\", \"schema\", \"debezium\" or \"auto\": value is {value:?}"
+            );
             return Err(PyValueError::new_err(sentence));
         }
     };
@@ -160,11 +161,7 @@ pub(crate) fn fix<'py>(
         _ => None,
     };
     let of_keys = (key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
-    let mut infer = (value == "json" || schemas.is_some()) && schema.is_none();
-    let schema = match &schemas {
-        Some(schemas) => schema.map(|fields| schemas.declared(fields)),
-        None => schema,
-    };
+    let mut infer = value == "json" || schemas.is_some();
     let (has_json_keys, has_auto_keys, has_auto_values) = (key == "json", key == "auto", value == "auto");
     let catalog = origin.catalog()?;
     let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
@@ -195,17 +192,18 @@ pub(crate) fn fix<'py>(
             match sample()?.format(Form::Value, &catalog, Some(INFERRED_FROM))? {
                 Format::Schema(found) => (schemas, infer) = (Some(found), true),
                 Format::Json => infer = true,
-                Format::Text => shape.value = Decoding::Utf8,
-                Format::Binary => {}
+                Format::Text if schema.is_none() => shape.value = Decoding::Utf8,
+                Format::Text | Format::Binary => {}
             }
         }
         let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
             Some(schemas) => scan.infer_schemas(schemas, rows),
             None => scan.infer_json(rows.unwrap_or(usize::MAX)),
         };
-        let (mut json, inferred) = match infer {
-            true => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
-            false => (schema, Inferred::No),
+        let (mut json, inferred) = match (schema, &schemas) {
+            (Some(fields), Some(schemas)) => (Some(schemas.declared(fields)), Inferred::No),
+            (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
+            (fields, _) => (fields, Inferred::No),
         };
         // A field that is named may be too rare for the sample, or for the scan.
         let lacks_named = |json: &Option<Schema>| inferred != Inferred::No && lacks(json.as_ref(), columns.as_deref());
