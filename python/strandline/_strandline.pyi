@@ -1944,8 +1944,8 @@ class Producer(_Producers):
         headers : dict or list of pairs, optional
             Names (`str`) and values (bytes, `str` or `None`).
         value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-            By default the language of `schema`, and otherwise "json". The others need a schema registry, and without
-            `schema` they use the latest schema of the topic's subject.
+            By default "json"; with `schema` its language, or for a model or Arrow that of the topic's subject if it has
+            one. The others need a schema registry, and without `schema` they use the latest schema of that subject.
         schema : Schema, optional
             A schema of Arrow, a pydantic model, a dataclass, the text of an Avro, Protobuf or JSON schema, or a
             generated Protobuf class. The first call registers it. Values are converted to its types if that is exact.
@@ -2026,7 +2026,7 @@ class Producer(_Producers):
             A number, or a column of numbers. By default the key selects the partition, or the producer if there is
             no key.
         value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-            By default the language of `schema`, and otherwise "json". The others need a schema registry. Without
+            The default is as in `send`. All formats but "json" need a schema registry. For these and without
             `schema`, the value has the schema of the topic's subject if the columns fit into it, and otherwise one
             that is inferred from the columns and registered.
         schema : Schema, optional

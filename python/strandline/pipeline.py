@@ -228,7 +228,7 @@ class Pipeline(BaseJob):
     tombstones : str or dict of str to str, optional
         A column of booleans: a row with `True` deletes its key from its topic or state. A dict has it by result.
     value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-        By default the language of `output_schema`, and otherwise "json".
+        The default is as in `Producer.send`: "json" without `output_schema`.
     output_schema : Schema or dict of str to Schema, optional
         The schema of the output's values, as in `Producer.send`; a dict has it by topic. Without it, the types of each
         result follow its values.

@@ -17,9 +17,9 @@ from strandline._schemas import kinds, texts
 if TYPE_CHECKING:
     import pyarrow
 
-# The text, the format, the Protobuf message, the imported files and the defaults, as `Declaration` has them in
-# `src/formats/codecs/declared/mod.rs`.
-Declaration = tuple[str, str | None, str | None, list[tuple[str, str]], str | None]
+# The text, the format, the Protobuf message, the imported files, the defaults and the model, as `Declaration` has them
+# in `src/formats/codecs/declared/mod.rs`.
+Declaration = tuple[str, str | None, str | None, list[tuple[str, str]], str | None, str | None]
 
 
 def is_parsed_text(schema: object) -> bool:
@@ -66,7 +66,7 @@ def for_scan(schema: object) -> object:
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
     """Return a schema as text for a format. Without a format, a model or a schema of Arrow is one for plain JSON."""
     if isinstance(schema, str) or is_parsed_text(schema):
-        return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None
+        return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None, None
     if isinstance(schema, type) and hasattr(message := getattr(schema, "DESCRIPTOR", None), "full_name"):
         return _of_message(message, form)
     if isinstance(schema, type):
@@ -76,13 +76,16 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
         is_type = isinstance(schema, needs("pyarrow", "a schema of Arrow").DataType)
         kind = kinds.of_arrow(schema if is_type else needs("pyarrow", "").struct([*to_arrow(schema)]), name)
     else:
-        expected = "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
+        expected = (
+            "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
+        )
         raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}")
+    model = json.dumps(texts.json_schema(kind)) if isinstance(schema, type) else None
     if form == "protobuf":
         text, defaults = texts.protobuf(kind)
-        return text, form, None, [], json.dumps(defaults)
+        return text, form, None, [], json.dumps(defaults), model
     described = texts.avro(kind, set()) if form == "avro" else texts.json_schema(kind)
-    return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}"
+    return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}", model
 
 
 def _of_message(message: Any, form: str | None) -> Declaration:
@@ -96,4 +99,4 @@ def _of_message(message: Any, form: str | None) -> Declaration:
         files[file.name] = base64.b64encode(file.serialized_pb).decode()
 
     add(message.file)
-    return files.pop(message.file.name), form, message.full_name, [*files.items()], None
+    return files.pop(message.file.name), form, message.full_name, [*files.items()], None, None

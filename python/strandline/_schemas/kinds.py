@@ -10,6 +10,7 @@ import types
 from collections import abc
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from itertools import chain
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -35,6 +36,8 @@ class Kind:
     # The name of a struct's record or message.
     title: str = ""
     is_nullable: bool = False
+    # The only values that an enum or a literal allows; none if any value of the type is allowed.
+    choices: tuple[Any, ...] = ()
     # These two belong to a field.
     name: str = ""
     default: object = REQUIRED
@@ -75,7 +78,11 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         return _union([inner(it) for it in arguments if it is not type(None)], type(None) in arguments)
     if origin is Literal or (isinstance(hint, enum.EnumMeta)):
         values = [getattr(it, "value", it) for it in (arguments if origin is Literal else hint)]
-        return _union([inner(type(it)) for it in values if it is not None], None in values)
+        # Flags can be combined to further values.
+        is_listed = not (isinstance(hint, type) and issubclass(hint, enum.Flag))
+        is_listed &= all(it is None or _is_of_json(it) for it in values)
+        branches = [replace(inner(type(it)), choices=(it,) * is_listed) for it in values if it is not None]
+        return _union(branches, None in values)
     if arguments and (origin in _LISTS or (origin is tuple and arguments[1:] == (...,))):
         return Kind("list_", parts=(inner(arguments[0]),))
     if arguments and origin in (dict, abc.Mapping):
@@ -101,14 +108,21 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
 
 
+def _is_of_json(value: Any) -> bool:
+    """Return whether a value is a text, a boolean or a number that JSON has."""
+    return type(value) in (str, bool, int) or (type(value) is float and math.isfinite(value))
+
+
 def _union(branches: list[Kind], is_nullable: bool) -> Kind:
     flat = [part for it in branches for part in (it.parts if it.word == "union" else [it])]
     is_nullable = is_nullable or any(it.is_nullable for it in branches)
-    own: list[Kind] = []
-    for kind in (replace(it, is_nullable=False) for it in flat):
-        own += [] if kind in own else [kind]
-    if {it.word for it in own} == {"int64", "float64"}:
-        own = [_PLAIN[float]]
+    if {it.word for it in flat} == {"int64", "float64"}:
+        flat = [replace(it, word="float64") for it in flat]
+    plain = [replace(it, is_nullable=False, choices=()) for it in flat]
+    own = []
+    for kind in (it for at, it in enumerate(plain) if plain.index(it) == at):
+        choices = [it.choices for it, other in zip(flat, plain, strict=True) if other == kind]
+        own.append(replace(kind, choices=(*dict.fromkeys(chain(*choices)),) if all(choices) else ()))
     return replace(own[0] if len(own) == 1 else Kind("union", parts=tuple(own)), is_nullable=is_nullable)
 
 

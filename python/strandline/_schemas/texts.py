@@ -150,6 +150,7 @@ def _described(kind: Kind) -> dict[str, Any]:
         own = {"type": "array", "items": _described(parts[0])}
     elif word == "map_":
         own = {"type": "object", "additionalProperties": _described(parts[1]), _EXACT: "map"}
+        own |= {"propertyNames": _described(parts[0])} if parts[0].word == "string" and parts[0].choices else {}
     elif word == "uint64":
         own = {"type": "integer", _EXACT: word}
     elif found := re.fullmatch(r"(u?)int(\d+)", word):
@@ -165,4 +166,5 @@ def _described(kind: Kind) -> dict[str, Any]:
     else:
         own |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
         own |= {"format": "uuid"} if word == "uuid" else {}
+    own |= {"enum": [*kind.choices, *[None] * kind.is_nullable]} if kind.choices else {}
     return own | {"type": [own["type"], "null"]} if kind.is_nullable else own

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_codecs::declared::{Declaration, Declared, Fit, language};
+use strandline_codecs::declared::{Declaration, Declared, Fit, language, latest_format};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_source::{self as source, Source};
@@ -52,8 +52,8 @@ impl<'a, 'py> Encoding<'a, 'py> {
     pub(crate) fn compile(&self, schema: &Bound<'_, PyAny>, topic: &str) -> PyResult<Arc<Declared>> {
         self.language()?;
         let declaration = names::schemas::declaration.call(schema.py(), (schema, self.format, topic, self.is_key))?;
-        let (text, format, message, imports, defaults) = declaration.extract()?;
-        let declared = Declared::new(Declaration { text, format, message, imports, defaults });
+        let (text, format, message, imports, defaults, model) = declaration.extract()?;
+        let declared = Declared::new(Declaration { text, format, message, imports, defaults, model });
         declared.map(Arc::new).map_err(PyValueError::new_err)
     }
 }
@@ -66,20 +66,25 @@ struct Entry {
     declared: Arc<Declared>,
 }
 
-/// The schemas of a producer, by topic. Each record looks up its topic, and comparing a few names costs less than hashing one.
+/// The schemas of a producer.
 #[derive(Default)]
-pub(crate) struct Schemas(Mutex<BTreeMap<String, Vec<Entry>>>);
+pub(crate) struct Schemas {
+    /// Each record looks up its topic, and comparing a few names costs less than hashing one.
+    by_topic: Mutex<BTreeMap<String, Vec<Entry>>>,
+    /// The format of each subject that was requested, by its topic and whether it is for keys.
+    formats: Mutex<BTreeMap<(String, bool), Option<&'static str>>>,
+}
 
 impl Schemas {
     fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<Declared>> {
         let own = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
         let is_same = |it: &&Entry| (it.is_key, it.format.as_deref(), it.schema.as_ref().map(Py::as_ptr)) == own;
-        self.0.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
+        self.by_topic.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
     }
 
     fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<Declared>) {
         let (format, schema) = (encoding.format.map(str::to_owned), encoding.schema.map(|it| it.clone().unbind()));
-        let mut all = self.0.lock();
+        let mut all = self.by_topic.lock();
         let entries = all.entry(topic.to_owned()).or_default();
         entries.push(Entry { is_key: encoding.is_key, format, schema, declared: declared.clone() });
         let oldest = (entries.len() > KEPT).then(|| entries.remove(0));
@@ -88,13 +93,37 @@ impl Schemas {
         drop(oldest);
     }
 
-    /// Returns the declared schema, if there is one. It may lack its id.
-    pub(crate) fn declared(&self, topic: &str, encoding: Encoding<'_, '_>) -> PyResult<Option<Arc<Declared>>> {
+    /// Returns the format of a subject's latest schema, if there is one. It is requested once.
+    fn format(&self, py: Python<'_>, cluster: &Source, topic: &str, is_key: bool) -> PyResult<Option<&'static str>> {
+        let Some(registry) = cluster.registry() else { return Ok(None) };
+        let subject = (topic.to_owned(), is_key);
+        if let Some(format) = self.formats.lock().get(&subject) {
+            return Ok(*format);
+        }
+        let format = runtime::wait(py, latest_format(registry, (topic, is_key)))?.map_err(send_table::error)?;
+        self.formats.lock().insert(subject, format);
+        Ok(format)
+    }
+
+    /// Returns the declared schema, if there is one. It may lack its id. Without a format, a schema that has no language of its
+    /// own gets that of the topic's subject, and is plain JSON if there is none.
+    pub(crate) fn declared(
+        &self,
+        cluster: &Source,
+        topic: &str,
+        encoding: Encoding<'_, '_>,
+    ) -> PyResult<Option<Arc<Declared>>> {
         let Some(schema) = encoding.schema else { return Ok(None) };
         if let Some(known) = self.known(topic, encoding) {
             return Ok(Some(known));
         }
-        let declared = encoding.compile(schema, topic)?;
+        let mut declared = encoding.compile(schema, topic)?;
+        if encoding.format.is_none()
+            && !declared.needs_id()
+            && let format @ Some(_) = self.format(schema.py(), cluster, topic, encoding.is_key)?
+        {
+            declared = Encoding { format, ..encoding }.compile(schema, topic)?;
+        }
         self.keep(topic, encoding, &declared);
         Ok(Some(declared))
     }
@@ -132,7 +161,7 @@ impl Schemas {
             Ok(objects::write(declared, value, Fit::Exact, &mut out)?.map(|()| out).map_err(misfit))
         };
         let registry = || cluster.registry().ok_or_else(source::no_registry);
-        if let Some(declared) = self.declared(topic, encoding)? {
+        if let Some(declared) = self.declared(cluster, topic, encoding)? {
             if declared.needs_id() {
                 runtime::wait(py, declared.register(registry()?, (topic, encoding.is_key)))?
                     .map_err(send_table::error)?;

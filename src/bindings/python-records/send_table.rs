@@ -144,7 +144,7 @@ impl Table {
         let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
         let schema = |encoding: Encoding<'_, '_>| {
-            let (declared, language) = (schemas.declared(&topic, encoding)?, encoding.language()?);
+            let (declared, language) = (schemas.declared(&inner.source, &topic, encoding)?, encoding.language()?);
             if declared.as_ref().map_or(language.is_some(), |it| it.needs_id()) && inner.source.registry().is_none() {
                 return Err(source::no_registry());
             }

@@ -4,10 +4,12 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `types` | the three languages as one list of types |
+//! | `choices` | the values of a model's enums and literals |
 //! | `datum` | what is written: [`Datum`], and JSON text as one |
 //! | `rows` | the rows of Arrow's columns as data: [`DeclaredRows`] |
 //! | `write`, `scalars` | the walk through a type and a datum together |
 
+mod choices;
 mod datum;
 mod rows;
 mod scalars;
@@ -44,6 +46,8 @@ pub struct Declaration {
     /// Set if the text was generated from a model or from Arrow: a JSON object with the default of each `Message.field`
     /// that has one, because Protobuf cannot express them.
     pub defaults: Option<String>,
+    /// Set if the text was generated from a model: the model as a JSON Schema, whose `enum`s hold in each language.
+    pub model: Option<String>,
 }
 
 /// A compiled schema for the keys or the values of one topic.
@@ -88,6 +92,23 @@ fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&s
         true => registry.settings().key_subjects.key_subject(topic, &name),
         false => registry.settings().subjects.subject(topic, &name),
     }
+}
+
+/// Returns the format of the latest schema of a topic's keys or values; `None` if the subject has no schema.
+///
+/// # Errors
+/// The registry does not answer.
+pub fn latest_format<'a>(
+    registry: &'a RegistryClient,
+    (topic, is_key): (&'a str, bool),
+) -> BoxFuture<'a, Result<Option<&'static str>, Error>> {
+    Box::pin(async move {
+        Ok(registry.latest(&subject(registry, topic, is_key, None)).await?.map(|latest| match *latest.parsed {
+            Parsed::Avro(_) => "avro",
+            Parsed::Json(_) => "json-schema",
+            Parsed::Protobuf(_) => "protobuf",
+        }))
+    })
 }
 
 impl Declared {

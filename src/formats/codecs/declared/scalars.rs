@@ -11,6 +11,7 @@ use strandline_registry::definition::guid_bytes;
 use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{put_number, put_varint, zigzag};
 
+use super::choices::is_equal;
 use super::datum::{DAY, Datum, SECOND};
 use super::types::{Node, Type};
 use super::write::{Fit, Writer};
@@ -49,6 +50,9 @@ impl Writer<'_> {
             (Type::Bool, Datum::Bool(is_true)) => self.out.push(is_true.into()),
             (Type::Any, Datum::Float(number)) if number.is_nan() => Datum::Null.put_json(self.out)?,
             (Type::Any, _) => datum.put_json(self.out)?,
+            (Type::Choice(plain, values), _) if values.iter().any(|value| is_equal(value, datum)) => {
+                self.scalar(&self.declared.types.nodes[*plain], datum)?;
+            }
             (Type::Temporal(kind), _) => self.time(kind, datum)?,
             (Type::Enum(symbols), _) => {
                 let is_named = |(name, number): &&(String, i32)| match datum {

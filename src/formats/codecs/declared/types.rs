@@ -12,6 +12,7 @@ use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{FieldType, Found, Label, Message, ProtoSchema, Scalar};
 
 use super::Declaration;
+use super::choices::restricted;
 use crate::avro::defaults::put_default;
 use crate::json_schema::{EXACT, exact_type};
 use crate::logical::Logical;
@@ -43,6 +44,8 @@ pub(super) enum Type {
     /// A UUID in 16 bytes.
     Uuid,
     Enum(Vec<(String, i32)>),
+    /// Another type, with the only values that a model allows for it.
+    Choice(usize, Vec<Value>),
     /// A date, a time, a timestamp or a duration.
     Temporal(DataType),
     List(usize),
@@ -125,6 +128,8 @@ impl Compiled {
                 (compiler.message(schema, &name, message)?, Some(name), path)
             }
         };
+        let model = declaration.model.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        let root = model.map_or(root, |model| restricted(&mut compiler.nodes, root, &model));
         Ok(Compiled { nodes: compiler.nodes, root, name, path })
     }
 
@@ -143,7 +148,7 @@ impl Compiled {
             },
             _ => id,
         };
-        &self.nodes[inner]
+        &self.nodes[if let Type::Choice(plain, _) = self.nodes[inner].kind { plain } else { inner }]
     }
 }
 

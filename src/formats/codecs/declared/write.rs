@@ -112,8 +112,8 @@ impl<'a> Writer<'a> {
                 self.several(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
             }
             (Type::Any, Datum::List(parts)) => self.several(*b"[]", parts, &mut |this, _, part| this.value(ANY, part)),
-            (Type::Map(_, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (*values, part)))
+            (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
+                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (*keys, key), (*values, part)))
             }
             (Type::Any, Datum::Map(parts, _)) => {
                 self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (ANY, part)))
@@ -424,6 +424,9 @@ impl<'a> Writer<'a> {
         let shown = |node: &Node| match &node.kind {
             Type::Enum(symbols) => {
                 format!("one of {:.200}", symbols.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
+            }
+            Type::Choice(_, values) => {
+                format!("one of {:.200}", values.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
             }
             Type::Decimal(precision, scale, _) => format!("decimal({precision},{scale})"),
             Type::Bytes(Some(size)) => format!("{size} bytes"),
