@@ -14,8 +14,6 @@ from strandline._arguments import convert
 # Times beyond the years 1 to 9999 are taken for none.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
-# The seconds since 1970 that look like a time, as in `src/formats/json/time.rs`.
-_LIKELY = range(1_000_000_001, 4_200_000_000)
 _PARSED = pa.timestamp("us", "UTC")
 # The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
 _MILLIS = {*range(9, 16), None}
@@ -32,9 +30,8 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
     """Cast a column, unless it has integers that look like times in another unit than that of its new type."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
-            for unit, nanos in _NANOS.items():
-                if unit != kind.unit and (number or 0) * nanos // 10**9 in _LIKELY:
-                    raise pa.ArrowInvalid(f"{number} looks like a time in {unit}: convert the column to timestamps")
+            if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
+                raise pa.ArrowInvalid(f"{number} looks like a time in {likely[0]}: convert the column to timestamps")
     return cells.cast(kind)
 
 

@@ -14,7 +14,7 @@ use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_common::units;
 pub use strandline_json::time::SECONDS;
-use strandline_json::time::likely_unit;
+pub use strandline_json::time::likely_unit;
 use strandline_json::write::Style;
 
 use crate::errors;

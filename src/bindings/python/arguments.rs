@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_common::datetime::parse_micros;
-use strandline_python_runtime::{kinds, spelling};
+use strandline_python_runtime::{convert, kinds, spelling};
 
 /// The converters of `python-runtime`. Each takes the name of a parameter and its argument.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Convert")]
@@ -81,5 +81,11 @@ impl Convert {
     #[staticmethod]
     fn micros(texts: Vec<String>) -> Vec<Option<i64>> {
         texts.iter().map(|text| parse_micros(text)).collect()
+    }
+
+    /// Return the unit in which a number since 1970 looks like a time, and how many of it a second has.
+    #[staticmethod]
+    fn likely_unit(number: i128) -> Option<(&'static str, i64)> {
+        convert::likely_unit(number.try_into().ok()?)
     }
 }

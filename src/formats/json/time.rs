@@ -11,7 +11,8 @@ pub const SECONDS: Range<i64> = 1_000_000_001..4_200_000_000;
 const DAYS: Range<i64> = -96_465_292..95_026_237;
 const DAY: i64 = 86_400;
 
-/// Returns the unit in which a number since 1970 looks like a time, and how many of it a second has.
+/// Returns the unit in which a number since 1970 looks like a time, and how many of it a second has. A number looks like a time in
+/// the one unit, from seconds to nanoseconds, that puts it between 2001 and 2103.
 pub fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
     let units = [("seconds", 1), ("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
     units.into_iter().find(|(_, per_second)| SECONDS.contains(&(number / per_second)))

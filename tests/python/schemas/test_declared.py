@@ -88,8 +88,8 @@ def test_each_way_of_sending_writes_the_same_bytes_under_one_version(topic: Subj
 @pytest.mark.parametrize(("schema", "form"), DECLARATIONS)
 def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject, schema: Any, form: Any) -> None:
     options = {"schema": schema, "value_format": form}
-    wanted = r"field count is 7\.5: it must be (null or )?(long|int64|integer)"
-    with pytest.raises(ValueError, match=wanted):
+    expected = r"field count is 7\.5: it must be (null or )?(long|int64|integer)"
+    with pytest.raises(ValueError, match=expected):
         topic.producer.send(topic.topic, {"item": "tea", "count": 7.5}, **options)
     with pytest.raises(ValueError, match=r"field note is \"hot\", and \w+ has no such field"):
         topic.producer.send(topic.topic, {"item": "tea", "note": "hot"}, **options)
@@ -99,7 +99,7 @@ def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject,
         sent = topic.producer.send_table(topic.topic, table, **options)
         [(row, error)] = sent.failed
         assert (sent.rows, row) == (1, 1)
-        assert re.search(f"row 1: {wanted}", str(error))
+        assert re.search(f"row 1: {expected}", str(error))
 
 
 @pytest.mark.parametrize("form", FORMATS)
@@ -424,7 +424,7 @@ def test_epoch_milliseconds_are_refused_by_a_state_of_microseconds() -> None:
         "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
     }
     pipeline = sl.Pipeline(None, "p", {"last": "SELECT id, t FROM rows"}, inputs=inputs)
-    with pytest.raises(sl.errors.PipelineError, match="looks like a time in ms"):
+    with pytest.raises(sl.errors.PipelineError, match="looks like a time in milliseconds"):
         pipeline.apply({"rows": pa.table({"id": [1], "t": [1_767_268_800_000]})})
 
 
