@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
-from strandline._scans.arrays import alike_names, parts_of, replaced
+from strandline._scans.arrays import alike_names, has, parts_of, replaced
 from strandline._sending import duck
 
 if TYPE_CHECKING:
@@ -66,16 +66,18 @@ def _with_text_keys(maps: pa.Array) -> pa.Array:
     return pa.array(cells, pa.map_(pa.string(), maps.type.item_type))
 
 
-def _narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
-    """Return a type with 64 bits in place of each HUGEINT."""
+def narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
+    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `kind`."""
+    if not has(of, pa.types.is_decimal):
+        return of
     if kind.id == "hugeint":
         return pa.int64()
     children = duck.children(kind)
     if pa.types.is_struct(of):
-        return pa.struct([it.with_type(_narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
+        return pa.struct([it.with_type(narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
     if pa.types.is_map(of):
-        return pa.map_(_narrowed(of.key_type, children[0]), _narrowed(of.item_type, children[1]))
-    if kind.id in ("list", "array") and (item := _narrowed(of.value_type, children[0])) != of.value_type:
+        return pa.map_(narrowed(of.key_type, children[0]), narrowed(of.item_type, children[1]))
+    if kind.id in ("list", "array") and (item := narrowed(of.value_type, children[0])) != of.value_type:
         return pa.list_(item)
     return of
 
@@ -103,7 +105,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     if not is_protobuf:
         return table
     # The sum of integers has 128 bits, which Protobuf lacks.
-    fields = [it.with_type(_narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
+    fields = [it.with_type(narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))
     for at, name in enumerate(table.column_names):
         convert = partial(durations, name, "Protobuf lacks: cast it to VARCHAR")

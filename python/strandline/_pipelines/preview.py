@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from strandline._pipelines.checks import Tables, dependence, slices
 from strandline._pipelines.columns import shaped
+from strandline._pipelines.duck import narrowed
 from strandline._pipelines.fields import column_names, concat
 from strandline._pipelines.inputs import (
     Reader,
@@ -31,7 +32,7 @@ from strandline._pipelines.store import last_state
 from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.times import cast, is_text, parse_times
 from strandline._pipelines.windows import Call, Start
-from strandline._scans.arrays import replaced, row_numbers
+from strandline._scans.arrays import row_numbers
 from strandline._scans.last_rows import last_of_each_key
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
@@ -193,12 +194,13 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
     if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
-    return {topic: _as_written(spec, topic, table) for topic, table in results.items()}
+    return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
 
 
-def _as_written(spec: Spec, topic: str, table: pa.Table) -> pa.Table:
+def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
     """Return a result with the types that its topic gets: those of its declared schema, and integers for their sums."""
-    declared = {}
+    sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
+    kinds = {it.name: narrowed(it.type, sql_types[it.name]) for it in table.schema if it.name in sql_types}
     if (schema := spec.schema_of(topic)) is not None:
         marker = spec.tombstones_of(topic)
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
@@ -206,22 +208,13 @@ def _as_written(spec: Spec, topic: str, table: pa.Table) -> pa.Table:
         if misfit := _first_misfit(values, schema, spec.value_format):
             sentence = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not fit its output_schema"
             raise PipelineError(f"{sentence}: {misfit[1]}")
-        declared = {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
+        kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
     for at, field in enumerate(table.schema):
         # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-            cells, kind = table[at], declared.get(field.name, field.type)
-            if field.name not in declared and spec.sql is not None:
-                cells = replaced(table.select([at]), _is_sum, lambda it: it.cast(pa.int64()))[0]
-            elif pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
+            cells, kind = table[at], kinds.get(field.name, field.type)
+            if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
                 # Only a cast of their text gives the nearest floats.
-                cells = cells.cast(pa.string()).cast(kind)
-            else:
-                cells = cells.cast(kind)
-            table = table.set_column(at, field.with_type(cells.type), cells)
+                cells = cells.cast(pa.string())
+            table = table.set_column(at, field.with_type(kind), cells.cast(kind))
     return table
-
-
-def _is_sum(kind: pa.DataType) -> bool:
-    """Return whether a type is that which DuckDB exports for a sum of integers."""
-    return bool(kind == pa.decimal128(38, 0))

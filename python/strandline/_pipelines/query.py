@@ -144,6 +144,8 @@ class Query:
         # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
         self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
+        # The types that DuckDB gave the columns of each result of the SQL, by topic and column.
+        self.sql_types: dict[str, dict[str, Any]] = {}
         for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
             if schema is not None:
                 # It raises if the schema is wrong.
@@ -363,6 +365,7 @@ class Query:
             self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
+        self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
         return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
 
     def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:

@@ -411,6 +411,8 @@ def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None
     total = "SELECT sum(amount) AS total FROM sales"
     assert applied(total).schema == pa.schema({"total": pa.int64()})
     assert applied(total, Total).schema == pa.schema({"total": pa.float64()})
+    mixed = applied("SELECT sum(amount::decimal(9,0)) AS money, [sum(amount)] AS totals FROM sales")
+    assert mixed.schema.types == [pa.decimal128(38, 0), pa.list_(pa.int64())]
     assert applied(f"SELECT sum(amount) + {2**63} AS total FROM sales")["total"].to_pylist() == [2**63 + 12]
     with pytest.raises(sl.errors.PipelineError, match=r'row 0 .* field total is "12": it must be number'):
         applied("SELECT sum(amount)::varchar AS total FROM sales", Total)
