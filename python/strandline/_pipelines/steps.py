@@ -445,6 +445,9 @@ class Steps:
         runner.check_state_topic()
         changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
         self.store.commit(results, rejected, state, offsets, marks, changes)
+        if results:
+            newest = results[-1][1]
+            runner.newest = newest.take(list(range(max(0, newest.num_rows - 10), newest.num_rows)))
         status = runner.status
         runner.report(
             read=status.read + windows.read,
@@ -457,9 +460,6 @@ class Steps:
         windows.read = windows.used = 0
         for table in rejected:
             self._log_rejections(table)
-        if results:
-            newest = results[-1][1]
-            runner.newest = newest.take(list(range(max(0, newest.num_rows - 10), newest.num_rows)))
 
     def _log_rejections(self, rows: pa.Table) -> None:
         """Log the first rejected row of each input and kind."""
