@@ -133,7 +133,9 @@ impl Column {
             }
             Cells::Objects(object) => object.fill(self.rows),
         }
-        self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
+        if self.rows > self.nulls.len() {
+            self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
+        }
         self.nulls.append_null();
         self.rows += 1;
     }
@@ -160,7 +162,7 @@ impl Column {
                 let start = json.position();
                 json.text(bytes)?;
                 let text = json.since(start);
-                if !text.is_ascii() && simdutf8::basic::from_utf8(text).is_err() {
+                if !is_ascii(text) && simdutf8::basic::from_utf8(text).is_err() {
                     return self.misfit(text, json, notes);
                 }
                 ends.push(i32::try_from(bytes.len()).ok()?);
@@ -445,4 +447,42 @@ fn forget(column: &mut Column, row: usize, start: usize, notes: &mut Notes) {
     let is_own =
         |field: &str| field.strip_prefix(&column.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
     notes.misfits.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
+}
+
+/// Returns whether all bytes are ASCII. The method of slices costs more for the short texts that most fields have.
+#[inline(always)]
+fn is_ascii(text: &[u8]) -> bool {
+    /// Checks a text of `N` to `2 * N` bytes by its first and its last `N`, which may overlap.
+    #[inline(always)]
+    fn by_ends<const N: usize>(text: &[u8]) -> bool {
+        let ends = text.first_chunk::<N>().zip(text.last_chunk::<N>());
+        let word = |bytes: &[u8; N]| {
+            let mut word = [0; 16];
+            word[..N].copy_from_slice(bytes);
+            u128::from_ne_bytes(word)
+        };
+        ends.is_some_and(|(first, last)| (word(first) | word(last)) & u128::from_ne_bytes([0x80; 16]) == 0)
+    }
+    match text.len() {
+        4..8 => by_ends::<4>(text),
+        8..16 => by_ends::<8>(text),
+        16..=32 => by_ends::<16>(text),
+        _ => text.is_ascii(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_byte_beyond_ascii_is_found_at_each_position() {
+        for length in 0..40 {
+            let mut text = vec![0x7F; length];
+            assert!(super::is_ascii(&text));
+            for at in 0..length {
+                text[at] = 0x80;
+                assert!(!super::is_ascii(&text), "{at} of {length}");
+                text[at] = 0x7F;
+            }
+        }
+    }
 }
