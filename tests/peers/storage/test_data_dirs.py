@@ -20,6 +20,9 @@ from support.scans import CODECS, FIRST, OPEN, produce, transact
 from support.tools import Tools
 from support.topics import at, create, fill, wake_groups
 
+# A killed Kafka leaves two indexes of this size for each of its hundred partitions. Usually they take gigabytes.
+SMALL_INDEXES = {"log.index.size.max.bytes": "65536"}
+
 
 def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
     """Return every file in a folder with its size, modification time and content."""
@@ -102,7 +105,7 @@ class Kept:
 @pytest.fixture(scope="module")
 def kept(folder: Path, tools: Tools) -> Kept:
     """The data dir of a broker that was stopped, and a copy of what a kill would have left."""
-    kafka = start_kafka(folder / "data-dirs")
+    kafka = start_kafka(folder / "data-dirs", SMALL_INDEXES)
     killed = folder / "data-dirs" / "killed"
     try:
         topics = furnish(kafka)
@@ -144,7 +147,7 @@ def test_a_data_dir_of_kafka_is_read_like_its_broker(end: str, kept: Kept) -> No
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
 def test_our_broker_opens_a_data_dir_of_kafka(end: str, kept: Kept, tmp_path: Path, tools: Tools) -> None:
-    ours = start_strandline(tmp_path, data_dir=shutil.copytree(kept.dirs[end], tmp_path / "copy"))
+    ours = start_strandline(tmp_path, SMALL_INDEXES, data_dir=shutil.copytree(kept.dirs[end], tmp_path / "copy"))
     try:
         after = answers(ours.bootstrap, tools)
     finally:
