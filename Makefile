@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-python test-oldest test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-binaries test-rust test-python test-oldest test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -55,9 +55,8 @@ demo: $(INSTALLED) ## send a year of flights through three brokers, of which one
 	$(BIN)/strandline demo --brokers 3
 
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
-test: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests that need only Rust and Python
-	cargo test $(LOCKED) $(ALL) --no-run
-	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
+test: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries ## run the tests that need only Rust and Python
+	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	status=0; $(MAKE) --no-print-directory test-python || status=1; \
 	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
 
@@ -65,11 +64,13 @@ test: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests that need o
 # Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
-test-rust: ## run the tests of the Rust code
-	cargo test $(LOCKED) $(ALL) --no-run
+test-rust: test-binaries ## run the tests of the Rust code
 	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
 	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
 	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
+
+test-binaries:
+	cargo test $(LOCKED) $(ALL) --no-run
 
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long)

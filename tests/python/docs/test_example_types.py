@@ -57,7 +57,7 @@ def run(*command: str | Path, folder: Path) -> str:
 
 
 def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
-    # `make verify` has checked the same libraries, and left what it found.
+    # `make verify` checks the same libraries, so both use one cache.
     options = ["--strict", "--config-file", ROOT / "pyproject.toml", "--cache-dir", ROOT / ".mypy_cache"]
     reported = run("mypy", *options, ".", folder=checked(tmp_path))
     assert reported == ""
