@@ -6,6 +6,7 @@ Linux no test may be skipped, so that a missing peer or a forgotten variable can
 The durations are in `test-durations.tsv` in the target folder, the slowest first.
 """
 
+import gc
 import os
 import signal
 import sys
@@ -73,6 +74,16 @@ def pytest_configure() -> None:
 def pytest_sessionstart() -> None:
     """Let the tests of Ctrl-C work in a background job, which a shell starts with SIGINT ignored."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector, which would search the imported modules again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

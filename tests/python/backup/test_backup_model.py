@@ -27,7 +27,8 @@ from support.product_model import CONFIGS, MONTH, TABLES, UNORDERED, WEEK, Life,
 from support.soak import IS_SOAK, TIMES
 
 MAX_CLUSTERS = 3
-SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 42)
+# The short form takes each kind of step once.
+SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 22)
 
 
 class Backup(NamedTuple):

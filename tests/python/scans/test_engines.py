@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from support.brokers import Missing
+from support.brokers import SHORT_JVM, Missing
 from support.compare import absent
 
 # A field and a double in one record that no sample has.
@@ -86,6 +86,7 @@ def spark(needs: Callable[[str], None]) -> Iterator[Any]:
         patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
         patch.setenv("PYSPARK_PYTHON", sys.executable)
         builder = SparkSession.builder.master("local[2]").config("spark.ui.enabled", "false")
+        builder = builder.config("spark.driver.extraJavaOptions", " ".join(SHORT_JVM))
         with builder.config("spark.driver.host", "127.0.0.1").getOrCreate() as session:
             yield session
 
