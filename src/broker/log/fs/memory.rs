@@ -309,7 +309,8 @@ impl Files {
                 let file = &mut self.inodes[*inode].data;
                 let end = *position as usize + data.len();
                 if file.len() < end {
-                    file.resize(end, 0);
+                    // Without optimization, `resize` writes each byte on its own.
+                    file.append(&mut vec![0; end - file.len()]);
                 }
                 file[*position as usize..end].copy_from_slice(data);
             }
@@ -526,7 +527,7 @@ struct MemoryFile {
 
 impl File for MemoryFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let data = parts.iter().flat_map(|part| part.iter().copied()).collect();
+        let data = parts.iter().map(|part| &**part).collect::<Vec<&[u8]>>().concat();
         self.state.lock().perform(Op::Write { inode: self.inode, position, data })
     }
 
