@@ -51,7 +51,7 @@ fn simulation() {
     // If no records are acknowledged, none can be lost, and the test would prove nothing.
     let fewest = usize::try_from(seeds).unwrap() * 30;
     assert!(seen.acknowledged >= fewest, "fewer than {fewest} records were acknowledged in {seeds} seeds: {seen:?}");
-    if seeds >= 200 {
+    if seeds >= 60 {
         let Seen { committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led, .. } = seen;
         let each = [committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led];
         assert!(
@@ -61,14 +61,16 @@ fn simulation() {
     }
 }
 
-/// Checks that some seed loses acknowledged records if a rule is broken.
-fn some_seed_notices(wrong: Wrong) {
-    some_seed_reports(wrong, "lacks");
+/// Checks that some seed from `first` on loses acknowledged records if a rule is broken.
+fn some_seed_notices(wrong: Wrong, first: u64) {
+    some_seed_reports(wrong, first, "lacks");
 }
 
-/// Checks that some seed fails with this text if a rule is broken.
-fn some_seed_reports(wrong: Wrong, text: &str) {
-    let lost = (0..500).find_map(|seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err());
+/// Checks that some seed from `first` on fails with this text if a rule is broken.
+fn some_seed_reports(wrong: Wrong, first: u64, text: &str) {
+    let panic_of = |seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err();
+    let lost = (first..first + 500)
+        .find_map(|seed| panic_of(seed).inspect(|_| println!("{wrong:?} is noticed by seed {seed}")));
     let message = lost.and_then(|panic| panic.downcast_ref::<String>().cloned());
     let message = message.unwrap_or_else(|| panic!("no seed notices that somebody {wrong:?}"));
     assert!(message.contains(text), "{wrong:?} is noticed for another reason: {message}");
@@ -76,45 +78,45 @@ fn some_seed_reports(wrong: Wrong, text: &str) {
 
 #[test]
 fn an_unreported_unclean_stop_loses_acknowledged_records() {
-    some_seed_notices(Wrong::HidesItsFall);
+    some_seed_notices(Wrong::HidesItsFall, 83);
 }
 
 #[test]
 fn records_acknowledged_by_the_leader_alone_are_lost() {
-    some_seed_notices(Wrong::AcknowledgesAlone);
+    some_seed_notices(Wrong::AcknowledgesAlone, 0);
 }
 
 #[test]
 fn a_follower_that_starts_at_the_leaders_end_lacks_acknowledged_records() {
-    some_seed_notices(Wrong::BeginsAtTheEnd);
+    some_seed_notices(Wrong::BeginsAtTheEnd, 15);
 }
 
 #[test]
 fn records_wrongly_counted_as_synced_are_lost() {
-    some_seed_notices(Wrong::TrustsWhatIsNotSynced);
+    some_seed_notices(Wrong::TrustsWhatIsNotSynced, 18);
 }
 
 #[test]
 fn a_replica_wrongly_counted_in_sync_lacks_acknowledged_records() {
-    some_seed_notices(Wrong::MovesTooSoon);
+    some_seed_notices(Wrong::MovesTooSoon, 0);
 }
 
 #[test]
 fn loading_only_up_to_the_high_watermark_misses_commits() {
-    some_seed_notices(Wrong::LoadsWhatIsShown);
+    some_seed_notices(Wrong::LoadsWhatIsShown, 27);
 }
 
 #[test]
 fn a_broker_that_forgets_batches_in_flight_refuses_their_retries() {
-    some_seed_reports(Wrong::ForgetsBatchesInFlight, "lacks batch");
+    some_seed_reports(Wrong::ForgetsBatchesInFlight, 1, "lacks batch");
 }
 
 #[test]
 fn the_last_leader_with_an_empty_disk_lacks_acknowledged_records() {
-    some_seed_notices(Wrong::ElectsTheLastLeader);
+    some_seed_notices(Wrong::ElectsTheLastLeader, 54);
 }
 
 #[test]
 fn a_follower_that_refuses_the_batch_around_the_log_start_never_catches_up() {
-    some_seed_reports(Wrong::RefusesAnEarlierBatch, "does not heal");
+    some_seed_reports(Wrong::RefusesAnEarlierBatch, 16, "does not heal");
 }
