@@ -92,7 +92,15 @@ struct Shared {
 struct Outgoing {
     frame: Frame,
     correlation: i32,
-    reply: Option<oneshot::Sender<Bytes>>,
+    reply: Awaited,
+}
+
+/// What the caller of a request waits for.
+#[derive(Debug)]
+enum Awaited {
+    Response(oneshot::Sender<Bytes>),
+    /// The request has no response. The caller gets no bytes when the system has taken all of the request.
+    Write(oneshot::Sender<Bytes>),
 }
 
 type Waiting = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
@@ -339,12 +347,15 @@ impl Connection {
         self.decode::<R>(frame, version)
     }
 
-    /// Sends a request without a response (Produce with `acks` 0), and returns once it is queued.
+    /// Queues a request without a response (Produce with `acks` 0). The handle gives an empty response when the request
+    /// is in the socket, from where the system sends it also after the connection is closed.
     ///
     /// # Errors
     /// [`ClientError::Disconnected`], or an encoding error.
-    pub fn send<R: Request>(&self, request: &R, version: i16) -> Result<()> {
-        self.post(request, version, None, false)
+    pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
+        let (sender, receiver) = oneshot::channel();
+        self.post(request, version, Awaited::Write(sender), false)?;
+        Ok(Reply { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
 
     /// Queues a request and returns a handle for its response. Requests are sent in the order of these calls.
@@ -353,20 +364,20 @@ impl Connection {
     /// [`ClientError::Disconnected`], or an encoding error.
     pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, Some(sender), false)?;
-        Ok(Reply { connection: self.clone(), receiver, version, request: PhantomData })
+        self.post(request, version, Awaited::Response(sender), false)?;
+        Ok(Reply { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
 
     async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, Some(sender), false)?;
+        self.post(request, version, Awaited::Response(sender), false)?;
         self.reply(R::KEY, receiver, timeout).await
     }
 
     /// Sends a request of a login, which other requests wait for.
     async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, Some(sender), true)?;
+        self.post(request, version, Awaited::Response(sender), true)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
         self.decode::<R>(frame, version)
     }
@@ -380,7 +391,7 @@ impl Connection {
                 biased;
                 reply = &mut receiver => {
                     let reply = reply.map_err(|_| self.gone())?;
-                    self.shared.is_useful.fetch_or(api != ApiKey::ApiVersions, Ordering::Relaxed);
+                    self.shared.is_useful.fetch_or(api != ApiKey::ApiVersions && !reply.is_empty(), Ordering::Relaxed);
                     return Ok(reply);
                 }
                 () = clock.sleep(left) => {}
@@ -396,13 +407,7 @@ impl Connection {
         Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
     }
 
-    fn post<R: Request>(
-        &self,
-        request: &R,
-        version: i16,
-        reply: Option<oneshot::Sender<Bytes>>,
-        is_login: bool,
-    ) -> Result<()> {
+    fn post<R: Request>(&self, request: &R, version: i16, reply: Awaited, is_login: bool) -> Result<()> {
         self.post_any(R::KEY, request, version, reply, is_login)
     }
 
@@ -411,7 +416,7 @@ impl Connection {
         api_key: ApiKey,
         request: &dyn AnyMessage,
         api_version: i16,
-        reply: Option<oneshot::Sender<Bytes>>,
+        reply: Awaited,
         is_login: bool,
     ) -> Result<()> {
         if self.is_closed() {
@@ -459,6 +464,7 @@ pub struct Reply<R> {
     connection: Arc<Connection>,
     receiver: oneshot::Receiver<Bytes>,
     version: i16,
+    has_response: bool,
     request: PhantomData<fn() -> R>,
 }
 
@@ -469,7 +475,7 @@ impl<R: Request> Reply<R> {
     /// The errors of [`Connection::call`].
     pub async fn wait(self, timeout: Duration) -> Result<R::Response> {
         let frame = self.connection.reply(R::KEY, self.receiver, timeout).await?;
-        self.connection.decode::<R>(frame, self.version)
+        if self.has_response { self.connection.decode::<R>(frame, self.version) } else { Ok(R::Response::default()) }
     }
 }
 
@@ -561,16 +567,25 @@ async fn write(
         if muted_until > 0 {
             connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
         }
-        if let Some(reply) = reply {
-            waiting.lock().push_back((correlation, reply));
-            if shared.in_flight.load(Ordering::Relaxed) == 0 {
-                shared.await_response();
+        let written = match reply {
+            Awaited::Response(reply) => {
+                waiting.lock().push_back((correlation, reply));
+                if shared.in_flight.load(Ordering::Relaxed) == 0 {
+                    shared.await_response();
+                }
+                shared.in_flight.fetch_add(1, Ordering::Release);
+                None
             }
-            shared.in_flight.fetch_add(1, Ordering::Release);
-        }
+            Awaited::Write(written) => Some(written),
+        };
         writer.write_all_buf(&mut frame).await?;
-        if queue.is_empty() {
+        // TLS may keep the end of the data until it is flushed.
+        if written.is_some() || queue.is_empty() {
             writer.flush().await?;
+        }
+        if let Some(written) = written {
+            // The caller may have given up.
+            let _ = written.send(Bytes::new());
         }
     }
     Ok(())

@@ -150,7 +150,7 @@ impl Machine {
         Outgoing { node, request, most, sent }
     }
 
-    /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
+    /// Handles the answer to a request, or the reason why there is none. With `acks` 0 the answer is empty.
     pub fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
         self.partitions.answered(now, sent, answer);
         self.deliver(now);

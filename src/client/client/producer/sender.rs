@@ -167,30 +167,25 @@ impl Sender {
         let posted = self.post(&outgoing);
         let sent = outgoing.sent;
         match posted {
-            Ok(Some(reply)) => {
+            Ok(reply) => {
                 let timeout = self.config.request_timeout;
                 self.tasks.push(Box::pin(async move {
                     let answer = reply.wait(timeout).await;
                     Event::Produced { node, sent, answer }
                 }));
             }
-            Ok(None) => self.produced(now, node, sent, Ok(ProduceResponse::default())),
             Err(error) => self.produced(now, node, sent, Err(error)),
         }
     }
 
-    /// Queues a request to a broker's connection; returns `None` if there is no response (`acks` 0).
-    fn post(&self, outgoing: &Outgoing) -> Result<Option<Reply<ProduceRequest>>> {
+    /// Queues a request to a broker's connection.
+    fn post(&self, outgoing: &Outgoing) -> Result<Reply<ProduceRequest>> {
         let Outgoing { node, request, most, .. } = outgoing;
         let connection = self.network.ready(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
         let version = connection.version_up_to(ApiKey::Produce, *most)?;
-        if self.config.acks == 0 {
-            connection.send(request, version)?;
-            return Ok(None);
-        }
-        connection.start(request, version).map(Some)
+        if self.config.acks == 0 { connection.send(request, version) } else { connection.start(request, version) }
     }
 
     fn handle(&mut self, event: Event) {
