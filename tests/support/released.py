@@ -19,4 +19,6 @@ def unpack(version: str, name: str, folder: Path) -> None:
     """Extract an archive of a version into a folder."""
     (path,) = (RELEASED / version).glob(f"{name}.tar.*")
     with tarfile.open(path) as archive:
-        archive.extractall(folder, filter="data")
+        # Python has this filter from 3.11.4 on.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(folder)

@@ -291,7 +291,8 @@ def test_tables_of_a_released_version_are_read_and_written_on(tmp_path: Path) ->
     # A table has its location in all its lists of files, so the new one must be as long.
     old, root = b"/tmp/" + b"t" * 195, tmp_path / ("t" * (199 - len(bytes(tmp_path))))
     with tarfile.open(RELEASED / "tables.tar.gz") as archive:
-        archive.extractall(root, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(root)
     for file in [*root.rglob("*.avro"), *root.rglob("*.json")]:
         file.write_bytes(file.read_bytes().replace(old, bytes(root)))
     expected = json.loads((RELEASED / "tables.json").read_text())
