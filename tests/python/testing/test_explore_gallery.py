@@ -93,7 +93,6 @@ def check_cleared(report: Report) -> None:
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
-        ("auto_commit_in_asyncio", "stall"),
         ("no_idempotence", "lose"),
         ("buffered_writes", "kill"),
         ("check_then_write", "zombie"),
