@@ -14,11 +14,13 @@ from pathlib import Path
 import confluent_kafka
 import orjson
 from frames import events
-from report import RUNS, cell, publish, table, times
+from report import cell, publish, table, times
 
 import strandline as sl
 
 COUNT = 100_000
+#: A run is short, and the speed of a shared machine changes between two of them.
+RUNS = 25
 ORDERS = [
     {
         "id": n, "user": f"u{n % 997}", "amount": n / 8, "paid": n % 2 == 0, "city": "Köln", "count": n % 7,
