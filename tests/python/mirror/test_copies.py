@@ -64,9 +64,10 @@ def test_topics_partitions_configs_and_the_log_start_follow(old: sl.Cluster, new
         old.admin().alter_configs(topic="orders", set={"retention.ms": 12_345_678})
         old.admin().delete_records({("orders", 0): 2})
         send(old, "later", "a")
+        # A diff reads records, so it fails if the mirror deletes them meanwhile.
+        until("the start follows", lambda: "orders" in new.topics() and ranges(new, "orders") == ([2, 0], [3, 0]))
         expected = [["config", "later", "retention.bytes"], ["config", "orders", "retention.bytes"]]
         until("all follows", lambda: new.diff(old).to_pandas()[["what", "topic", "name"]].values.tolist() == expected)
-        until("the start follows", lambda: ranges(new, "orders") == ([2, 0], [3, 0]))
     new.mirror(old).promote()
     assert new.topic("orders").configs()["retention.bytes"].value == str(10**9), "a promotion keeps what was overridden"
 
