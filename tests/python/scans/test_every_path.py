@@ -292,7 +292,9 @@ def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> 
     options = {"processes": False, "n_workers": 1, "protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": None}
     with Client(**options, local_directory=tmp_path):
         shuffled = frame.shuffle("id").compute().sort_values("offset", ignore_index=True)
-        assert frame.set_index("c5")["id"].resample("1D").count().compute().tolist() == [550, 550]
+        # Dask would sample the bounds of the partitions, and fails if two of them are equal.
+        indexed = frame.set_index("c5", divisions=[shuffled["c5"].min(), shuffled["c5"].max()])
+        assert indexed["id"].resample("1D").count().compute().tolist() == [550, 550]
         pd.testing.assert_frame_equal(shuffled, frame.compute().reset_index(drop=True))
 
 
