@@ -147,7 +147,7 @@ nav:
           - Disk: reference/python/disk.md
           - Group: reference/python/group.md
           - Job: reference/python/job.md
-          - LivePipeline: reference/python/live-pipeline.md
+          - JobStatus: reference/python/job-status.md
           - Capture: reference/python/capture.md
           - Sink: reference/python/sink.md
           - Message: reference/python/message.md
@@ -163,6 +163,7 @@ nav:
           - Request: reference/python/request.md
           - RequestFault: reference/python/request-fault.md
           - Requests: reference/python/requests.md
+          - Run: reference/python/run.md
           - Scan: reference/python/scan.md
           - Stream: reference/python/stream.md
           - Topic: reference/python/topic.md

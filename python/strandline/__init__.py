@@ -64,7 +64,7 @@ from strandline._strandline import (
     open_log,
 )
 from strandline.differences import Differences
-from strandline.errors import KafkaError, MirrorError, PipelineError, StrandlineError
+from strandline.errors import JobError, KafkaError, MirrorError, PipelineError, StrandlineError
 from strandline.group import Group
 from strandline.hits import Hits
 from strandline.metrics import Metrics
@@ -75,12 +75,16 @@ from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
 
 if TYPE_CHECKING:
+    from strandline._jobs.run import Run
+    from strandline._jobs.status import JobStatus
     from strandline.mirror import Mirror, MirrorStatus
     from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
 else:
     # The modules of jobs, with their names.
     _JOBS = {
+        "_jobs.run": ("Run",),
+        "_jobs.status": ("JobStatus",),
         "mirror": ("Mirror", "MirrorStatus"),
         "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
@@ -123,6 +127,8 @@ __all__ = [
     "Group",
     "Hits",
     "Job",
+    "JobError",
+    "JobStatus",
     "KafkaError",
     "LivePipeline",
     "Message",
@@ -140,6 +146,7 @@ __all__ = [
     "Request",
     "RequestFault",
     "Requests",
+    "Run",
     "Scan",
     "Sink",
     "StrandlineError",

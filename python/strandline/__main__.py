@@ -15,7 +15,7 @@ def main() -> int:
 
         return demo.main(arguments[1:])
     if arguments[:1] == ["run"]:
-        from strandline._pipelines import service
+        from strandline._jobs import service
 
         return service.main(arguments[1:])
     # Python's own handler only sets a flag, which is read after Rust has returned, so Ctrl-C would do nothing. The

@@ -1,6 +1,6 @@
 """Kafka's errors, one exception each.
 
-`StrandlineError` is the base of this package's errors. Besides `PipelineError` and `MirrorError`, every exception
+`StrandlineError` is the base of this package's errors. Besides `JobError` and its subclasses, every exception
 here is a `KafkaError`, which has the error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and whether it is
 ``retriable``: whether the same call may succeed later. The classes are created from the table of the wire protocol:
 ``UNKNOWN_TOPIC_OR_PARTITION`` is `UnknownTopicOrPartitionError`, ``KAFKA_STORAGE_ERROR`` is `KafkaStorageError`.
@@ -20,7 +20,7 @@ from strandline._strandline import _error_table
 
 
 class StrandlineError(Exception):
-    """The base of `KafkaError`, `PipelineError`, `MirrorError` and `ExplorationError`."""
+    """The base of `KafkaError`, `JobError` and `ExplorationError`."""
 
 
 class KafkaError(StrandlineError):
@@ -93,11 +93,15 @@ class ForkedError(KafkaError):
     """The object was created before `os.fork()`, and this is the child process: create a new one here."""
 
 
-class PipelineError(StrandlineError, RuntimeError):
+class JobError(StrandlineError, RuntimeError):
+    """A job cannot go on: a pipeline, a view, an export, a sink, a capture or a mirror."""
+
+
+class PipelineError(JobError):
     """A pipeline, a sink or a capture cannot go on. Nothing of its current step was written."""
 
 
-class MirrorError(StrandlineError, RuntimeError):
+class MirrorError(JobError):
     """A mirror cannot connect, copy a topic or promote it."""
 
     def __init__(self, message: str, topics: dict[str, str] | None = None) -> None:

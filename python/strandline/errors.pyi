@@ -1,9 +1,10 @@
 """Kafka's errors, one exception each; a test compares this file with the classes of `errors.py`."""
 
 class StrandlineError(Exception): ...
-class PipelineError(StrandlineError, RuntimeError): ...
+class JobError(StrandlineError, RuntimeError): ...
+class PipelineError(JobError): ...
 
-class MirrorError(StrandlineError, RuntimeError):
+class MirrorError(JobError):
     topics: dict[str, str]
     def __init__(self, message: str, topics: dict[str, str] | None = None) -> None: ...
 
@@ -224,6 +225,7 @@ __all__ = [
     "InvalidTxnStateError",
     "InvalidUpdateVersionError",
     "InvalidVoterKeyError",
+    "JobError",
     "KafkaError",
     "KafkaStorageError",
     "LeaderNotAvailableError",

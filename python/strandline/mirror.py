@@ -18,8 +18,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
-from strandline._pipelines.job import BaseJob, BaseRunner
-from strandline._pipelines.specs import PipelineStatus
+from strandline._jobs.job import BaseJob
+from strandline._jobs.runner import BaseRunner
+from strandline._jobs.status import PipelineStatus
 from strandline._strandline import NativeMirror, connect
 from strandline.errors import MirrorError
 
@@ -70,26 +71,28 @@ def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> Mirr
     return status
 
 
-class _Runner(BaseRunner):
+class _Runner(BaseRunner[MirrorStatus]):
     """Waits for a run. The copy itself is in Rust, and waits out outages by itself."""
 
     kind = "mirror"
 
     def __init__(self, mirror: Mirror, until: str | None) -> None:
-        super().__init__(mirror.name, mirror._client, until)
-        self.status = _status({}, 0)
+        super().__init__(mirror.name, mirror._client, until, _status({}, 0))
         self._mirror = mirror
 
     def prepare(self) -> None:
         self._native = self._mirror._native()
         self._native.begin(self.until is not None)
 
+    def saved_status(self) -> MirrorStatus:
+        return _status(*self._mirror._native().status())
+
     def attempt(self) -> None:
         try:
             while True:
                 counts, is_last = self._native.progress()
                 self.status = _status(*counts)
-                self.has_begun()
+                self.note_begun()
                 if is_last:
                     return
                 self.pause(_TICK)
@@ -101,7 +104,7 @@ class _Runner(BaseRunner):
             native.end()
 
 
-class Mirror(BaseJob):
+class Mirror(BaseJob[MirrorStatus]):
     """A live copy of topics of any Kafka, with the same offsets; created by `Cluster.mirror` or `Client.mirror`.
 
     The copies are read-only until `promote` or `failover`. A mirror has no state of its own: each run continues at the
@@ -161,7 +164,7 @@ class Mirror(BaseJob):
     def _writes(self, topic: str) -> bool:
         return self._topics is None or topic in self._topics
 
-    def _new_runner(self, until: str | None) -> BaseRunner:
+    def _new_runner(self, until: str | None) -> _Runner:
         return _Runner(self, until)
 
     def _native(self) -> NativeMirror:
@@ -185,13 +188,11 @@ class Mirror(BaseJob):
         MirrorError
             If a cluster cannot be reached at the beginning; with `until`, also if a topic has failed.
         """
-        status = super().run(until)
-        assert isinstance(status, MirrorStatus)
-        return status
+        return super().run(until)
 
     def status(self) -> MirrorStatus:
         """Ask both clusters for the state and the lag of each topic. This changes nothing, and needs no run."""
-        return _status(*self._native().status())
+        return self._new_runner(None).saved_status()
 
     def promote(self, timeout: Duration = 30.0) -> list[str]:
         """Copy the rest, make the topics writable, and return their names. Stop the clients of the source first.

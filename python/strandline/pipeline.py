@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from strandline import errors
 from strandline._arguments import convert
+from strandline._jobs.job import BaseJob
+from strandline._jobs.run import Run
+from strandline._jobs.status import PipelineStatus
 from strandline._optional import needs
-from strandline._pipelines.job import BaseJob
-from strandline._pipelines.live import LivePipeline
 from strandline._pipelines.specs import (
     PipelineError,
-    PipelineStatus,
     Rows,
     Sessions,
     Spec,
@@ -48,11 +48,14 @@ if TYPE_CHECKING:
 
     from strandline._pipelines.preview import Inputs
     from strandline._pipelines.runner import Runner
+    from strandline._pipelines.writer import PipelineState
     from strandline._strandline import Client, Cluster
     from strandline.typing import Duration, FrameKind, Input, Position, Schema, Size, TopicName
 
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
+
+LivePipeline = Run
 
 
 def rows(
@@ -199,7 +202,7 @@ def _named(inputs: Any) -> dict[str, Rows | Table | State]:
     return given
 
 
-class Pipeline(BaseJob):
+class Pipeline(BaseJob[PipelineStatus]):
     """A query that runs on slices of its inputs, and whose results are written exactly once.
 
     It is created by `Cluster.pipeline` and `Client.pipeline`, which take the arguments after `client`. The page on
@@ -329,11 +332,11 @@ class Pipeline(BaseJob):
         return topic in self._spec.named_outputs()
 
     def _create_outputs(self, topics: Collection[str]) -> None:
-        from strandline._pipelines.store import Store
+        from strandline._pipelines.writer import StepWriter
 
         for output in (it for it in self._spec.named_outputs() if it in topics):
-            with closing(Store(self._spec, self._client)) as store:
-                store.create(output)
+            with closing(StepWriter(self._spec, self._client)) as writer:
+                writer.create(output)
 
     def preview(
         self,
@@ -444,25 +447,26 @@ class Pipeline(BaseJob):
         """
         from strandline._pipelines import topics
         from strandline._pipelines.starts import fixed
-        from strandline._pipelines.store import Store
+        from strandline._pipelines.writer import StepWriter
 
         self._stop_earlier()
-        state = {} if start is None else fixed(self._spec, self._client, start)
-        with closing(Store(self._spec, self._client)) as store:
-            saved: dict[str, Any] = {}
+        state: Any = {} if start is None else fixed(self._spec, self._client, start)
+        with closing(StepWriter(self._spec, self._client)) as writer:
+            saved: PipelineState = {}
             with suppress(PipelineError):  # a state in an unknown format is forgotten too
-                saved = store.load() or {}
+                saved = writer.load() or {}
             outputs = {*self._spec.named_outputs(), *saved.get("outputs", {}), *saved.get("written", ())}
             for output in saved.get("outputs", {}):
-                store.retire(output)
+                writer.retire(output)
             for output in sorted(outputs) if clear else ():
-                topics.clear(store, output)
+                topics.clear(writer, output)
             # A later reset can still clear the topics that only the function names.
-            store.commit([], [], {**state, "written": sorted(outputs)}, {}, {})
+            state["written"] = sorted(outputs)
+            writer.write_step([], [], state, {}, {})
             # These records count for nothing after the commit, so it is no failure if they stay.
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):
-                    topics.clear(store, topic)
+                    topics.clear(writer, topic)
         topics.warn_of_rows_counted_twice(self._spec, self._client, outputs, is_cleared=clear)
 
     def __repr__(self) -> str:

@@ -14,8 +14,9 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
 from strandline._arguments import convert
+from strandline._jobs.job import BaseJob
+from strandline._jobs.status import PipelineStatus
 from strandline._optional import needs
-from strandline._pipelines.job import BaseJob
 from strandline._postgres.specs import CaptureSpec, SinkSpec
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def _listed(names: str | Sequence[str]) -> list[str]:
     return [names] if isinstance(names, str) else list(names)
 
 
-class Capture(BaseJob):
+class Capture(BaseJob[PipelineStatus]):
     """The rows and changes of PostgreSQL tables, written to topics exactly once as Debezium's events.
 
     It is created by `Cluster.capture` and `Client.capture`, which take the arguments after `client`. Its slot keeps WAL
@@ -96,7 +97,7 @@ class Capture(BaseJob):
         return f"<Capture {self.name!r}: {', '.join(self._spec.tables)}>"
 
 
-class Sink(BaseJob):
+class Sink(BaseJob[PipelineStatus]):
     """The records of a topic, written to a PostgreSQL table exactly once.
 
     It is created by `Cluster.sink` and `Client.sink`, which take the arguments after `client`. The table is the

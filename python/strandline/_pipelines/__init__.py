@@ -1,13 +1,10 @@
-"""The parts of `strandline.pipeline`. A module uses only those above it.
+"""The parts of `strandline.pipeline`. A module uses only those above it, and `_jobs`.
 
 | module | what it does |
 |---|---|
 | `grid` | the boundaries of windows |
 | `sql` | what DuckDB's parser says about a query |
 | `specs` | the description of a pipeline and its inputs, checked |
-| `live` | a job in a thread, and its display |
-| `job` | what pipelines, sinks and captures share: `run`, `start`, the status and the retries |
-| `states` | reads the topic with the state of a job |
 | `times` | converts a time column to milliseconds |
 | `fields` | joins the columns of rows that were read at different times |
 | `lanes` | the clock of one partition, and which of its rows are late |
@@ -25,15 +22,15 @@
 | `checks` | checks that slices do not change the result of a query |
 | `inputs` | reads topics and their watermarks by offsets |
 | `tables` | keeps the last row of each key |
+| `failovers` | sets the positions of a saved state back to where a failover happened |
 | `starts` | decides whether a state is continued, and where a first run or a preview begins |
 | `outputs` | marks the columns of a result for the schema of its topic |
-| `store` | writes output, rejected rows, watermarks and the state in one transaction |
+| `writer` | writes output, rejected rows, watermarks and the state in one transaction |
 | `changelogs` | stores rows by key in compacted topics |
 | `topics` | tries the permissions and configs of the topics |
 | `steps` | reads, closes windows, calls the query and commits |
 | `runner` | the loop of steps |
 | `preview` | runs the query without writing |
-| `service` | `strandline run` |
 
 The modules from `lanes` to `waits` are state machines without I/O.
 """

@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from strandline._pipelines import states
-from strandline._pipelines.inputs import topic_id
+from strandline._jobs.log import STATE_CONFIGS
+from strandline._jobs.origins import lineage_of, topic_id
 from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
 from strandline._pipelines.topics import retention_of
 from strandline._schemas import to_arrow
 
 if TYPE_CHECKING:
     from strandline._pipelines.keyed import KeyedRows
-    from strandline._pipelines.store import Store
+    from strandline._pipelines.writer import StepWriter
 
 # The field with the time from which `ttl` counts.
 _SINCE = "strandline.time"
 # The names of the types whose values JSON keeps exactly.
 _KEPT = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
 # Retention is off, because a reset allows deletion for a moment.
-_CONFIGS = {**states.STATE_CONFIGS, "retention.ms": -1, "retention.bytes": -1}
+_CONFIGS = {**STATE_CONFIGS, "retention.ms": -1, "retention.bytes": -1}
 
 
 def checked_schema(schema: Any) -> pa.Schema:
@@ -48,20 +48,23 @@ def checked_schema(schema: Any) -> pa.Schema:
 class Changelog:
     """The topic of some rows by key."""
 
-    def __init__(self, store: Store, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None) -> None:
+    def __init__(
+        self, writer: StepWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
+    ) -> None:
         """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
-        spec, self.topic, self.rows, self.key = store.spec, store.client.topic(topic), rows, key
-        self.store = store
-        store.create(topic, partitions=1, config=_CONFIGS)
-        if retention_of(store.client, topic) is not None:
-            states.check_compacted(self.topic, f"pipeline {spec.name!r}", store.pause)
-        store.once_known(lambda: store.settled(topic))
+        spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
+        self.writer = writer
+        writer.create(topic, partitions=1, config=_CONFIGS)
+        if retention_of(writer.client, topic) is not None:
+            writer.check_compacted(topic)
+        writer.once_known(lambda: writer.settle(topic))
         offsets = self.topic.scan(columns=["offset"])
-        self.id, (first, end) = topic_id(offsets), offsets.ranges[0]
-        self.first: int = end if saved is None else saved["first"]
+        self.lineage = lineage_of(writer.client, offsets)
+        first, end = offsets.ranges[0]
+        self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return
-        if saved["id"] != self.id or first > self.first:
+        if not self.lineage.continues(saved["id"]) or first > self.first:
             raise spec.needs_reset(f"topic {topic}, or its first records, were deleted")
         if saved["key"] != key:
             raise spec.needs_reset(f"the key in topic {topic} was {saved['key']} and not {key}")
@@ -74,15 +77,15 @@ class Changelog:
 
     def state(self) -> dict[str, Any]:
         """Return the state as plain values."""
-        return {"id": self.id, "first": self.first, "key": self.key, "clock": self.rows.clock}
+        return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
 
     def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
         """Remove the changes since the last commit, and return each with its topic and its options of `send_table`."""
         tables, self.rows.changes = self.rows.changes, []
         if not tables:
             return []
-        if topic_id(self.topic.scan(columns=["offset"])) != self.id:
-            raise self.store.spec.needs_reset(f"topic {self.topic.name} was deleted")
+        if topic_id(self.topic.scan(columns=["offset"])) != self.lineage.own_id:
+            raise self.writer.spec.needs_reset(f"topic {self.topic.name} was deleted")
         value = self.rows.fields.names + [_SINCE] * (self.rows.ttl is not None)
         options = {"key": KEY, "value": value, "tombstones": TOMBSTONE, "partition": 0, "allow_nan": True}
         return [(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._jobs.origins import lineage_of, topic_id
 from strandline._pipelines.columns import shaped
 from strandline._pipelines.fields import (
     as_inferred,
@@ -33,13 +34,14 @@ from strandline._scans import reading
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from strandline._jobs.origins import Lineage
+    from strandline._jobs.topics import Ranges
     from strandline._pipelines.fields import Path
     from strandline._pipelines.specs import Spec
     from strandline._strandline import NativeScan
     from strandline.scan import Scan
 
 LOG = logging.getLogger("strandline")
-Ranges = dict[int, tuple[int, int]]
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
 # A float64 holds every integer up to this one.
@@ -53,12 +55,6 @@ def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
         count = count_before(table[PARTITION], partition + 1)
         yield partition, table[:count]
         table = table[count:]
-
-
-def topic_id(scan: Scan) -> str | None:
-    """Return the id of a scan's topic, which changes if the topic is created again."""
-    found: str | None = scan._native.state()["topic_id"]
-    return found
 
 
 def _inferred(scan: NativeScan) -> pa.Schema:
@@ -104,7 +100,9 @@ class Reader:
         saved = (
             saved if saved and saved["topic"] == self.input.topic and saved["value"] == self.options["value"] else {}
         )
-        self.topic_id: str | None = saved.get("id") if name in spec.rows else None
+        self._saved_id: str | None = saved.get("id") if name in spec.rows else None
+        # `None` until the first scan.
+        self.lineage: Lineage | None = None
         given = self.options.pop("schema", None)
         self.fields = _loaded(saved.get("fields")) if given is None else pa.schema(given)
         # The fields of the first sample.
@@ -130,7 +128,7 @@ class Reader:
         """Return what stays the same after a restart."""
         return {
             "topic": self.input.topic,
-            "id": self.topic_id,
+            "id": self._saved_id,
             "value": self.options["value"],
             "fields": _saved(self.fields),
             "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
@@ -148,13 +146,16 @@ class Reader:
         return self._checked(scan).ranges
 
     def _checked(self, scan: Scan) -> Scan:
-        found = topic_id(scan)
-        if self.topic_id not in (None, found):
+        if self.lineage is not None and self.lineage.own_id == topic_id(scan):
+            return scan
+        found = lineage_of(self.client, scan)
+        if self.lineage is not None or not found.continues(self._saved_id):
             problem = f"topic {self.input.topic} was deleted and created again"
             if isinstance(self.input, Table):
                 raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
             raise self.spec.needs_reset(problem)
-        self.topic_id = found
+        self.lineage = found
+        self._saved_id = found.saved_id
         return scan
 
     def _scan(self, ranges: Ranges, **options: Any) -> Scan:
@@ -424,7 +425,7 @@ class WatermarkReader:
             if self._next < end:
                 scan = self.topic.scan(max(self._next, first), partitions=[0], columns=["offset", "value"])
                 for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
-                    self.upstream.add(offset, value, self.reader.topic_id)
+                    self.upstream.add(offset, value, self.reader.lineage)
                 self._next = scan.ranges[0][1]
             return bool(self._next >= end)
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):

@@ -28,10 +28,10 @@ from strandline._pipelines.query import mistakes, to_table
 from strandline._pipelines.sessions import windows_of
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
-from strandline._pipelines.store import last_state
 from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.times import cast, is_text, parse_times
 from strandline._pipelines.windows import Call, Start
+from strandline._pipelines.writer import FORMAT
 from strandline._scans.arrays import row_numbers
 from strandline._scans.last_rows import last_of_each_key
 from strandline._schemas import has_columns, to_arrow
@@ -64,7 +64,7 @@ def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
     saved = {}
     # A state that cannot be continued needs a reset, which forgets the columns.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
-        found = continued(spec, client, last_state(spec, client) or {}).get("inputs", {})
+        found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
         saved = {name: {**it, "id": None} for name, it in found.items()}
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from strandline import errors
 from strandline._clock import monotonic
-from strandline._pipelines.job import RETRY, BaseRunner
-from strandline._pipelines.specs import PipelineError
+from strandline._jobs.log import Ownership
+from strandline._jobs.origins import lineage_of_topic
+from strandline._jobs.runner import BaseRunner
+from strandline._jobs.status import PipelineStatus
+from strandline._jobs.topics import exists, lag_of
 from strandline._pipelines.starts import latest
 from strandline._pipelines.steps import QueryFailed, Steps
-from strandline._pipelines.store import Store, last_state, state_topic_id
-from strandline._pipelines.topics import exists
+from strandline._pipelines.writer import FORMAT, StepWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
 
 
-class Runner(BaseRunner):
+class Runner(BaseRunner[PipelineStatus]):
     """Runs a pipeline."""
 
     kind = "pipeline"
@@ -34,36 +34,20 @@ class Runner(BaseRunner):
         """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
         if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
-        super().__init__(spec.name, client, until)
+        super().__init__(spec.name, client, until, PipelineStatus())
         self.spec, self.query, self.now = spec, query, now
         # The start, if it was fixed before all inputs existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.
         self.targets: dict[Key, int] | None = None
-        self._state_id: str | None = None
         self._awaits_inputs = until is None
+        advice = f"reset(start=strandline.committed({spec.name!r})) continues after the rows that were read"
+        self.ownership = Ownership(self, FORMAT, f", so the next run would begin again: {advice}, without open windows")
 
-    def check_state_topic(self) -> None:
-        """Stop if the topic with the state was deleted, because the next run would write everything again."""
-        # A broker that has just started may not know the topic yet.
-        for delay in (0, RETRY):
-            time.sleep(delay)
-            with suppress(errors.UnknownTopicOrPartitionError):
-                if state_topic_id(self.spec, self.client) == self._state_id:
-                    return
-                break
-        name, topic = self.spec.name, self.spec.state_topic
-        raise PipelineError(
-            f"pipeline {name!r} has stopped, because its topic {topic} was deleted, so the next run would begin again: "
-            f"reset(start=strandline.committed({name!r})) continues after the rows that were read, without open windows"
-        )
-
-    def begin(self, store: Store) -> Steps:
+    def begin(self, writer: StepWriter) -> Steps:
         """Load the state with a new producer, and commit the start of its steps."""
-        self._state_id, state = state_topic_id(self.spec, self.client), store.load()
-        self.check_owner((state or {}).get("run"))
-        steps = Steps(self, store, state)
-        self.has_saved_id()
+        steps = Steps(self, writer, self.ownership.load(writer))
+        self.note_id_saved()
         return steps
 
     def _await_inputs(self) -> None:
@@ -73,17 +57,25 @@ class Runner(BaseRunner):
         missing = [it for it in [*(rows.topic for rows in spec.rows.values()), *tables] if not exists(self.client, it)]
         if missing and isinstance(spec.start, str) and spec.start == "latest":
             self.origin = latest(spec, self.client, missing)
-        while missing:
-            self.log_once(f"topic {missing[0]}", f"waits for topic {missing[0]}, which does not exist")
-            self.report(waits_for=f"topic {missing[0]}, which does not exist")
-            self.begun.set()
-            self.pause(RETRY)
-            try:
-                missing = [topic for topic in missing if not exists(self.client, topic)]
-            except errors.KafkaError as error:
-                if not error.retriable:
-                    raise
-        self.report(waits_for=None)
+        self.await_topics(missing)
+
+    def saved_status(self) -> PipelineStatus:
+        """Return the lag and the last closed window of the saved state."""
+        state = FORMAT.last(self.job, self.client) or {}
+        windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
+        lag = 0
+        for name, rows in self.spec.rows.items():
+            if not exists(self.client, rows.topic):
+                continue
+            lineage = lineage_of_topic(self.client, rows.topic)
+            saved_id = state.get("inputs", {}).get(name, {}).get("id")
+            lanes = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
+            positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
+            start = "earliest" if lanes else self.spec.start
+            scan = self.client.topic(rows.topic).scan(start, partitions=rows.options.get("partitions"))
+            lag += lag_of(scan.ranges, positions)
+        closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
+        return PipelineStatus(lag=lag, closed=closed)
 
     def prepare(self) -> None:
         """Ask the brokers for the topic with the state."""
@@ -94,17 +86,14 @@ class Runner(BaseRunner):
         if self._awaits_inputs:
             self._await_inputs()
             self._awaits_inputs = False
-        if self.has_loaded_state:
-            self.check_state_topic()
-            # A new producer would fence the process that has replaced this one.
-            self.check_owner((last_state(self.spec, self.client) or {}).get("run"))
+        self.ownership.check()
         try:
-            with closing(Store(self.spec, self.client, self.pause)) as store:
-                steps = self.begin(store)
-                self.has_begun()
+            with closing(StepWriter(self.spec, self.client, self.pause)) as writer:
+                steps = self.begin(writer)
+                self.note_begun()
                 while (seconds := steps.take()) is not None:
                     self.pause(seconds)
-                    store.heartbeat()
+                    writer.heartbeat()
         except QueryFailed as failed:
             self.has_query_failed = True
             raise failed.args[0] from failed.args[0].__cause__

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._arguments import convert
+from strandline._jobs.identity import JobId
+from strandline._jobs.topics import OF_RECORDS as OF_RECORDS
 from strandline._pipelines.grid import DAY, Grid
 from strandline._pipelines.sql import Sql, of_all
 from strandline._schemas import for_scan, is_by_topic
@@ -22,50 +22,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
-# The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
-OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
-
-
-class _Counts(NamedTuple):
-    read: int = 0
-    written: int = 0
-    rejected: int = 0
-    lag: int = 0
-    closed: int | None = None
-
-
-class PipelineStatus(_Counts):
-    """What a pipeline, a sink or a capture has done since it was started.
-
-    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
-    ``closed`` the end of its last closed window in milliseconds since 1970. As a tuple it has these five.
-
-    A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
-    These two include the rows that an earlier run has left waiting.
-
-    ``waits_for`` names the partition, the topic or the earlier pipeline that it waits for, and what ends the wait.
-
-    The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
-    """
-
-    used = 0
-    waiting = 0
-    wal_bytes: int | None = None
-    waits_for: str | None = None
-
-    @property
-    def closed_at(self) -> datetime | None:
-        """The end of the last closed window, in UTC; `None` if there is none, or it is after the year 9999."""
-        if self.closed is not None:
-            with suppress(OverflowError):
-                return datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(milliseconds=self.closed)
-        return None
-
-    def __repr__(self) -> str:
-        """Show all counts."""
-        wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
-        wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
-        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
@@ -228,9 +184,9 @@ class Spec:
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
+        self.job.check_name()
         has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
         for is_wrong, sentence in [
-            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
             (not self.rows, "it needs at least one input of rows"),
             (self.window == 0, "window must be at least 1 ms"),
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
@@ -270,6 +226,11 @@ class Spec:
             if is_wrong:
                 sentence = f"pipeline {self.name!r}: {sentence}"
                 raise ValueError(sentence)
+
+    @property
+    def job(self) -> JobId:
+        """Its kind and its name."""
+        return JobId("pipeline", self.name)
 
     @property
     def window(self) -> int | None:
@@ -332,7 +293,7 @@ class Spec:
     @property
     def state_topic(self) -> str:
         """The compacted topic with the offsets and clocks."""
-        return f"{self.name}-state"
+        return self.job.state_topic
 
     @property
     def rejected_topic(self) -> str:

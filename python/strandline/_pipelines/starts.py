@@ -8,12 +8,13 @@ import warnings
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from strandline._pipelines.inputs import topic_id
+from strandline._jobs.origins import lineage_of_topic
 from strandline._pipelines.lanes import NEVER
 from strandline._pipelines.windows import Start
 
 if TYPE_CHECKING:
-    from strandline._pipelines.inputs import Ranges, Reader
+    from strandline._jobs.topics import Ranges
+    from strandline._pipelines.inputs import Reader
     from strandline._pipelines.specs import Spec
 
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
@@ -73,7 +74,7 @@ def continued(spec: Spec, client: Any, state: dict[str, Any]) -> dict[str, Any]:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
     for name, rows in spec.rows.items() if state["origin"] is not None else ():
-        if state["inputs"][name]["id"] not in (None, topic_id(client.topic(rows.topic).scan(columns=["offset"]))):
+        if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
             return {}
     if state.get("times") == spec.times():
         return state

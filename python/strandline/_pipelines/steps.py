@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._pipelines import topics
+from strandline._jobs.display import newest_rows
+from strandline._jobs.topics import exists
+from strandline._pipelines import failovers, topics
 from strandline._pipelines.changelogs import Changelog
 from strandline._pipelines.checks import Trial
 from strandline._pipelines.idle import Idleness, fed_lanes
@@ -24,21 +26,21 @@ from strandline._pipelines.query import NO_TOPIC, mistakes
 from strandline._pipelines.sessions import SessionWindows, windows_of
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import continued, first_ranges, fixed
-from strandline._pipelines.store import rejections
 from strandline._pipelines.tables import KeptTable
 from strandline._pipelines.waits import wait_of
 from strandline._pipelines.watermarks import Mark
 from strandline._pipelines.windows import Call
+from strandline._pipelines.writer import rejections
 from strandline.scan import Committed
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from strandline._jobs.topics import Ranges
     from strandline._pipelines.idle import Fed
-    from strandline._pipelines.inputs import Ranges
     from strandline._pipelines.lanes import Key
     from strandline._pipelines.runner import Runner
-    from strandline._pipelines.store import Store
+    from strandline._pipelines.writer import PipelineState, StepWriter
 
 LOG = logging.getLogger("strandline")
 # How often to look for records, and the least time between two commits, in seconds.
@@ -56,14 +58,16 @@ class QueryFailed(Exception):
 class Steps:
     """The steps of one producer. After any failure it is dropped, because its memory may be ahead of the state."""
 
-    def __init__(self, runner: Runner, store: Store, saved: dict[str, Any] | None) -> None:
+    def __init__(self, runner: Runner, writer: StepWriter, saved: PipelineState | None) -> None:
         """Check that the saved state can be continued and that the topics are fit, and commit the start."""
-        self.runner, self.store, self.until = runner, store, runner.until
+        self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
-        if saved is None and not isinstance(spec.start, Committed) and store.has_offsets():
+        if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets():
             sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
             warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
-        state = continued(spec, runner.client, saved or {})
+        saved = saved or {}
+        failovers.rewind(runner, saved)
+        state = continued(spec, runner.client, {**saved})
         inputs = state.get("inputs", {})
         self.readers = {
             name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
@@ -88,7 +92,7 @@ class Steps:
         self.published_wall: int | None = None
         topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
-        self._open_outputs({topic: Mark(**it) for topic, it in (saved or {}).get("outputs", {}).items()})
+        self._open_outputs({topic: Mark(**it) for topic, it in saved.get("outputs", {}).items()})
         # A table that is missing fails the start; later it would count as an error that may pass.
         for name in spec.tables:
             self._table_ends(name)
@@ -113,7 +117,9 @@ class Steps:
             kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
         if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
             kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
-        return {topic: Changelog(self.store, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()}
+        return {
+            topic: Changelog(self.writer, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()
+        }
 
     def _open_outputs(self, saved: dict[str, Mark]) -> None:
         spec, named = self.spec, self.spec.named_outputs()
@@ -121,16 +127,16 @@ class Steps:
             self._open_output(topic, saved.get(topic))
         for topic, mark in saved.items():
             # Only a function may write other topics than the output.
-            if topic not in named and spec.sql is None and topics.exists(self.runner.client, topic):
+            if topic not in named and spec.sql is None and exists(self.runner.client, topic):
                 self._open_output(topic, mark)
             elif topic not in named:
-                self.store.retire(topic)
+                self.writer.retire(topic)
         if spec.window is not None or any(it.options["errors"] == "column" for it in spec.rows.values()):
-            topics.try_rejected(self.store)
+            topics.try_rejected(self.writer)
 
     def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
         if topic not in self.marks:
-            self.marks[topic] = topics.open_output(self.store, topic, saved)
+            self.marks[topic] = topics.open_output(self.writer, topic, saved)
         return self.marks[topic]
 
     def take(self) -> float | None:
@@ -147,7 +153,7 @@ class Steps:
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
-            runner.check_state_topic()
+            runner.ownership.check_topic()
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait(ends))
@@ -357,9 +363,9 @@ class Steps:
     def _table_ends(self, name: str) -> Ranges:
         table = self.spec.tables[name]
         if self.spec.may_write(table):
-            self.store.create(table.topic)
-        if self.store.has_written(table.topic):
-            self.store.settled(table.topic)
+            self.writer.create(table.topic)
+        if self.writer.has_written(table.topic):
+            self.writer.settle(table.topic)
         return self.readers[name].bounds()
 
     def _whereabouts(self, ranges: dict[Key, tuple[int, int]]) -> str:
@@ -417,11 +423,11 @@ class Steps:
             LOG.log(
                 logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, sentence
             )
-        self.store.settle_all()
+        self.writer.settle_all()
 
     def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
         runner, windows = self.runner, self.windows
-        state = {
+        state: PipelineState = {
             "run": runner.id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
@@ -442,12 +448,11 @@ class Steps:
         for mark in marks.values():
             mark.time, mark.quiet = windows.watermark, quiet
         self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
-        runner.check_state_topic()
+        runner.ownership.check_topic()
         changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
-        self.store.commit(results, rejected, state, offsets, marks, changes)
+        self.writer.write_step(results, rejected, state, offsets, marks, changes)
         if results:
-            newest = results[-1][1]
-            runner.newest = newest.take(list(range(max(0, newest.num_rows - 10), newest.num_rows)))
+            runner.newest = newest_rows(results[-1][1])
         status = runner.status
         runner.report(
             read=status.read + windows.read,

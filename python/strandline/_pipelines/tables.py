@@ -12,7 +12,8 @@ from strandline._scans.last_rows import LastRows, Names
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from strandline._pipelines.inputs import Ranges, Reader
+    from strandline._jobs.topics import Ranges
+    from strandline._pipelines.inputs import Reader
 
 _NAMES = Names(KEY, PARTITION, STAMP, TOMBSTONE)
 

@@ -5,17 +5,20 @@ from __future__ import annotations
 import logging
 import warnings
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._pipelines import states
-from strandline._pipelines.inputs import topic_id
+from strandline._jobs import topics
+from strandline._jobs.log import last_record
+from strandline._jobs.origins import lineage_of
+from strandline._jobs.topics import configs_of, exists
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.watermarks import Mark, topic_of
 
 if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
-    from strandline._pipelines.store import Store
+    from strandline._pipelines.writer import StepWriter
 
 LOG = logging.getLogger("strandline")
 # Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
@@ -25,25 +28,9 @@ _WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "re
 _POLICY_ATTEMPTS = 100
 
 
-def exists(client: Any, topic: str) -> bool:
-    """Return whether a topic exists."""
-    try:
-        return bool(client.topic(topic).partitions)
-    except errors.UnknownTopicOrPartitionError:
-        return False
-
-
 def has_records(client: Any, topic: str) -> bool:
     """Return whether a topic exists and its log is not empty."""
     return exists(client, topic) and client.topic(topic).earliest_offsets() != client.topic(topic).latest_offsets()
-
-
-def configs_of(client: Any, topic: str) -> dict[str, str]:
-    """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
-    try:
-        return {name: entry.value for name, entry in client.topic(topic).configs().items()}
-    except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError):
-        return {}
 
 
 def retention_of(client: Any, topic: str) -> int | None:
@@ -78,16 +65,16 @@ def check_tables(spec: Spec, client: Any) -> None:
             warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
 
 
-def clear(store: Store, topic: str) -> None:
+def clear(writer: StepWriter, topic: str) -> None:
     """Delete the records of a topic, if it exists. Kafka refuses that while its policy is only `compact`."""
-    if not exists(store.client, topic):
+    if not exists(writer.client, topic):
         return
-    admin, is_compacted = store.client.admin(), configs_of(store.client, topic).get("cleanup.policy") == "compact"
-    ends = {(topic, partition): -1 for partition in states.ends(store.client.topic(topic))}
+    admin, is_compacted = writer.client.admin(), configs_of(writer.client, topic).get("cleanup.policy") == "compact"
+    ends = {(topic, partition): -1 for partition in topics.ends(writer.client.topic(topic))}
     if not is_compacted:
         admin.delete_records(ends)
         return
-    entries = [it for it in store.client.topic(topic).configs().values() if it.name in _WHILE_CLEARING]
+    entries = [it for it in writer.client.topic(topic).configs().values() if it.name in _WHILE_CLEARING]
     earlier = {it.name: it.value for it in entries if it.source == "DYNAMIC_TOPIC_CONFIG"}
     admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
     try:
@@ -96,7 +83,7 @@ def clear(store: Store, topic: str) -> None:
             with suppress(errors.PolicyViolationError):
                 admin.delete_records(ends)
                 return
-            store.pause(0.1)
+            writer.pause(0.1)
         admin.delete_records(ends)
     finally:
         admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
@@ -114,48 +101,55 @@ def warn_of_rows_counted_twice(spec: Spec, client: Any, outputs: set[str], *, is
         with suppress(errors.KafkaError, TypeError, ValueError):
             reader = state_topic.removesuffix("-state")
             read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
-            state = (states.last(client.topic(state_topic)) if read else None) or {}
+            state = (last_record(client.topic(state_topic)) if read else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
                 sentence = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
                 advice = "call reset(clear=True) on both, the reader first"
                 warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
 
 
-def _problem_of_writing(store: Store, topic: str, **options: Any) -> str | None:
+def _problem_of_writing(writer: StepWriter, topic: str, **options: Any) -> str | None:
     """Create a topic unless it exists. Return why the pipeline could not write to it."""
     try:
-        store.create(topic, **options)
+        writer.create(topic, **options)
     except errors.KafkaError as error:
         if error.retriable or isinstance(error, errors.ClosedError):
             raise
         return f"cannot use topic {topic} ({error})"
-    return f"lacks the permission WRITE on topic {topic}" if store.client.topic(topic)._denies_writing() else None
+    return f"lacks the permission WRITE on topic {topic}" if writer.client.topic(topic)._denies_writing() else None
 
 
-def try_rejected(store: Store) -> None:
+def try_rejected(writer: StepWriter) -> None:
     """Warn if the first rejected row would stop the pipeline."""
-    if (problem := _problem_of_writing(store, store.spec.rejected_topic)) is not None:
-        warnings.warn(f"pipeline {store.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
+    if (problem := _problem_of_writing(writer, writer.spec.rejected_topic)) is not None:
+        warnings.warn(f"pipeline {writer.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
 
 
-def open_output(store: Store, topic: str, saved: Mark | None) -> Mark | None:
+def open_output(writer: StepWriter, topic: str, saved: Mark | None) -> Mark | None:
     """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
-    spec, client, marks = store.spec, store.client, topic_of(topic)
-    store.create(topic)
-    problem = _problem_of_writing(store, topic)
+    spec, client, marks = writer.spec, writer.client, topic_of(topic)
+    writer.create(topic)
+    problem = _problem_of_writing(writer, topic)
     if problem is None and not spec.keys_of(topic) and "compact" in configs_of(client, topic).get("cleanup.policy", ""):
         problem = f"has no key= for topic {topic}, which is compacted"
     if problem is not None:
         warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
-    problem = _problem_of_writing(store, marks, partitions=1, config=_WATERMARK_CONFIGS)
+    problem = _problem_of_writing(writer, marks, partitions=1, config=_WATERMARK_CONFIGS)
     if problem is None and configs_of(client, marks).get("cleanup.policy", "compact") != "compact":
         problem = f"needs cleanup.policy=compact for topic {marks}"
     if problem is not None:
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None
-    scan = store.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation="read_uncommitted"))
-    began = store.once_known(lambda: client.topic(marks).latest_offsets()[0])
-    if saved is not None and saved.id == topic_id(scan) and saved.began < began:
-        return saved
+    scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation="read_uncommitted"))
+    began = writer.once_known(lambda: client.topic(marks).latest_offsets()[0])
+    lineage = lineage_of(client, scan)
+    # After a failover, the offsets of the saved mark may have other records.
+    if (
+        saved is not None
+        and lineage.continues(saved.id)
+        and not lineage.has_failed_over(saved.id)
+        and saved.began < began
+    ):
+        return replace(saved, id=lineage.saved_id)
     ends = [end for _, (_, end) in sorted(scan.ranges.items())]
-    return Mark(topic_id(scan), began, ends, ends)
+    return Mark(lineage.saved_id, began, ends, ends)

@@ -5,7 +5,7 @@ Each step writes one JSON record for each output to the compacted topic `OUTPUT-
 | field | meaning |
 |---|---|
 | `format`, `pipeline` | 1, and the writer's name. A record with only these retires the writer |
-| `id` | the id of the output topic |
+| `id` | the id of the output topic, as `Lineage.saved_id` spells it |
 | `began` | the end of `OUTPUT-watermarks` when the writer began |
 | `first`, `ends` | by partition: the end of the output when the writer began, and the offset after its last record |
 | `time` | the watermark: its later records have no earlier time |
@@ -34,6 +34,7 @@ from strandline._pipelines.times import is_text, is_time, millis_of
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from strandline._jobs.origins import Lineage
     from strandline._pipelines.windows import Call
 
 FORMAT = 1
@@ -94,6 +95,13 @@ class Mark:
         return f"{pipeline} {self.rows // KEPT}", json.dumps(value, separators=(",", ":"))
 
 
+def _fits(record: dict[str, Any], output: Lineage | None) -> bool:
+    """Return whether a topic has the records that a watermark describes."""
+    if output is None or not output.continues(record["id"]):
+        return False
+    return all(output.rewound(record["id"], partition, end) == end for partition, end in enumerate(record["ends"]))
+
+
 class Upstream:
     """The watermarks of the pipelines that write the topic of one input."""
 
@@ -106,8 +114,11 @@ class Upstream:
         # Whether a record has arrived that the reader has not acted on yet.
         self.is_fresh = False
 
-    def add(self, offset: int, value: bytes | None, topic_id: str | None) -> None:
-        """Take the next record of the topic of watermarks. One for a deleted output retires its writer."""
+    def add(self, offset: int, value: bytes | None, output: Lineage | None) -> None:
+        """Take the next record of the topic of watermarks. One for another output retires its writer.
+
+        So does one whose records the output has lost in a failover.
+        """
         record: Any = None
         # A topic of this name may be the user's own.
         with suppress(ValueError):
@@ -115,7 +126,7 @@ class Upstream:
         if not isinstance(record, dict) or record.pop("format", None) != FORMAT or "pipeline" not in record:
             return
         name = record.pop("pipeline")
-        if not record or record["id"] != topic_id:
+        if not record or not _fits(record, output):
             self._marks.pop(name, None)
             return
         mark, known = Mark(**record), self._marks.get(name, [])

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Any
 
 from strandline import errors
 from strandline._clock import monotonic
-from strandline._pipelines import states
-from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.store import SETTLING
-from strandline._pipelines.topics import exists
+from strandline._jobs.log import SETTLING
+from strandline._jobs.topics import exists, once_known
 from strandline._postgres import events, replication, source
 from strandline._postgres.database import DatabaseRunner, end_other_backends, one, quoted
 from strandline._postgres.journal import Journal, last_state
+from strandline.errors import JobError, PipelineError
 
 if TYPE_CHECKING:
+    from strandline._jobs.status import PipelineStatus
     from strandline._postgres.database import Connection
     from strandline._postgres.source import Table
     from strandline._postgres.specs import CaptureSpec
@@ -48,7 +48,7 @@ class CaptureRunner(DatabaseRunner):
         self.goal: int | None = None
         self.saved: int | None = None
 
-    def lost(self, problem: str) -> PipelineError:
+    def lost(self, problem: str) -> JobError:
         """Return the error for changes that the capture cannot get any more."""
         return self.needs_reset(problem, "it reads its tables again, and deletes the keys that are gone")
 
@@ -67,6 +67,13 @@ class CaptureRunner(DatabaseRunner):
             position = self.saved or slot.confirmed or slot.current
             self.report(lag=max(0, (self.goal or slot.current) - position), wal_bytes=slot.held)
         return slot
+
+    def saved_status(self) -> PipelineStatus:
+        """Return the lag of the saved LSN, and the WAL that the slot holds."""
+        self.saved = last_state(self).get("lsn")
+        with self.explained(), self.connect() as db:
+            self.measure(db)
+        return self.status
 
     def prepare(self) -> None:
         """Check the server and the tables, before anything is created."""
@@ -89,7 +96,7 @@ class CaptureRunner(DatabaseRunner):
             topic = self.client.topic(f"{self.name}-state")
             try:
                 # A broker that has just started may not know the topic yet.
-                states.once_known(lambda: topic.partitions, self.pause)
+                once_known(lambda: topic.partitions, self.pause)
             except errors.UnknownTopicOrPartitionError:
                 raise self.lost(f"topic {topic.name} was deleted") from None
             self.check_owner(last_state(self).get("run"))
@@ -143,7 +150,7 @@ class Session:
         self._topic_ids: dict[str, str | None] = {}
         self.save()
         journal.settle(journal.state_topic)
-        runner.has_saved_id()
+        runner.note_id_saved()
         end_other_backends(db)
         if not self.lsn:
             source.publish(db, self.name, source.describe(db, runner.spec))
@@ -184,7 +191,7 @@ class Session:
         runner = self.runner
         while True:
             stale = self._compare()
-            runner.has_begun()
+            runner.note_begun()
             if runner.until is not None and runner.goal is None:
                 runner.goal = source.flushed_end(self.db)
             if stale:

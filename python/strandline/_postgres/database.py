@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from strandline._pipelines.job import BaseRunner
-from strandline._pipelines.specs import PipelineError
+from strandline._jobs.runner import BaseRunner
+from strandline._jobs.status import PipelineStatus
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from strandline._pipelines.specs import PipelineStatus
 
 Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 
@@ -67,12 +66,12 @@ def end_other_backends(db: Connection, pid: int | None = None) -> None:
     db.execute(query, [pid])
 
 
-class DatabaseRunner(BaseRunner):
+class DatabaseRunner(BaseRunner[PipelineStatus]):
     """A run of a job that uses a database."""
 
     def __init__(self, name: str, url: str, client: Any, until: str | None) -> None:
         """Create it; sends no request yet."""
-        super().__init__(name, client, until)
+        super().__init__(name, client, until, PipelineStatus())
         self._url = url
         self._connections: list[Connection] = []
 
@@ -123,7 +122,3 @@ class DatabaseRunner(BaseRunner):
         """Run until it is stopped, or has caught up."""
         with self.explained():
             return super().run()
-
-    def needs_reset(self, problem: str, effect: str) -> PipelineError:
-        """Return the error for a state that cannot be continued."""
-        return PipelineError(f"{self.title} cannot continue, because {problem}: after reset() {effect}")

@@ -15,45 +15,32 @@ import pyarrow as pa
 
 from strandline import errors
 from strandline._clock import monotonic
-from strandline._pipelines import states
-from strandline._pipelines.inputs import topic_id
-from strandline._pipelines.job import OF_PRODUCER
-from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.topics import exists
+from strandline._jobs import topics
+from strandline._jobs.log import STATE_CONFIGS, last_record, longest_transaction
+from strandline._jobs.origins import topic_id
+from strandline._jobs.runner import OF_PRODUCER
+from strandline._jobs.topics import configs_of, exists
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from strandline._pipelines.job import BaseRunner
+    from strandline._jobs.runner import BaseRunner
     from strandline._postgres.source import Table
 
 FORMAT = "capture-1"
 # Compaction leaves a week of changes alone, so that a reader which lags gets each of them.
 _TOPIC_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": 7 * 86_400_000}
-# Kafka's default of `transaction.max.timeout.ms`.
-_TIMEOUT_MS = 900_000
 _TOMBSTONES = 20_000
 
 
-def last_state(runner: BaseRunner) -> dict[str, Any]:
+def last_state(runner: BaseRunner[Any]) -> dict[str, Any]:
     """Return the last state that readers can see as committed; it is empty if there is none."""
     topic = f"{runner.name}-state"
-    state = states.last(runner.client.topic(topic)) if exists(runner.client, topic) else None
+    state = last_record(runner.client.topic(topic)) if exists(runner.client, topic) else None
     if state is not None and state.get("format") != FORMAT:
         raise PipelineError(f"topic {topic} has the state of another kind of job: give {runner.title} another name")
     return state or {}
-
-
-def _longest_transaction(client: Any) -> int:
-    """Return the brokers' limit for a transaction in milliseconds, or Kafka's default if they do not show it."""
-    admin = client.admin()
-    try:
-        limit = admin.describe_configs(broker=admin.describe_cluster().brokers[0].id).get("transaction.max.timeout.ms")
-    except errors.KafkaError as error:
-        if error.retriable:
-            raise
-        return _TIMEOUT_MS
-    return _TIMEOUT_MS if limit is None else int(limit.value)
 
 
 class Keys:
@@ -90,15 +77,17 @@ class Keys:
 class Journal:
     """The producer of a capture. Creating it fences every earlier one."""
 
-    def __init__(self, runner: BaseRunner, stack: ExitStack) -> None:
+    def __init__(self, runner: BaseRunner[Any], stack: ExitStack) -> None:
         """Fence earlier processes. The end of `stack` closes it, and after an error aborts its transaction."""
         self.runner, self.client, self.state_topic = runner, runner.client, f"{runner.name}-state"
         # The end of the committed records of each topic, and the offsets of those in the open transaction.
         self._committed: dict[str, dict[int, int]] = {}
         self._open: dict[str, dict[int, tuple[int, int]]] = {}
-        self._state_id = self.create(self.state_topic, states.STATE_CONFIGS)
-        states.check_compacted(self.client.topic(self.state_topic), runner.title, runner.pause)
-        timeout = self._timeout_ms = _longest_transaction(self.client)
+        self._state_id = self.create(self.state_topic, STATE_CONFIGS)
+        if (policy := configs_of(self.client, self.state_topic).get("cleanup.policy", "compact")) != "compact":
+            sentence = f"cleanup.policy of topic {self.state_topic} is {policy}: it must be compact"
+            raise PipelineError(f"{sentence}, because {runner.title} keeps its state there")
+        timeout = self._timeout_ms = longest_transaction(self.client)
         self._producer = self.client.producer(transactional_id=runner.name, linger_ms=0, transaction_timeout_ms=timeout)
         stack.callback(self._producer.close)
         with self._producer.transaction():
@@ -121,11 +110,11 @@ class Journal:
         if not exists(self.client, topic):
             self.client.create_topic(topic, partitions=1, config=configs, exist_ok=True)
             self._committed.pop(topic, None)
-        return topic_id(states.once_known(lambda: self.client.topic(topic).scan(columns=["offset"]), self.runner.pause))
+        return topic_id(topics.once_known(lambda: self.client.topic(topic).scan(columns=["offset"]), self.runner.pause))
 
     def check_state_topic(self) -> None:
         """Stop if the topic with the state was deleted."""
-        if self.create(self.state_topic, states.STATE_CONFIGS) != self._state_id:
+        if self.create(self.state_topic, STATE_CONFIGS) != self._state_id:
             advice = "after reset() it reads its tables again"
             raise PipelineError(
                 f"{self.runner.title} has stopped, because topic {self.state_topic} was deleted: {advice}"
@@ -133,12 +122,12 @@ class Journal:
 
     def _known_ends(self, topic: str) -> dict[int, int]:
         if topic not in self._committed:
-            self._committed[topic] = states.ends(self.client.topic(topic))
+            self._committed[topic] = topics.ends(self.client.topic(topic))
         return self._committed[topic]
 
     def settle(self, topic: str, deadline: float = float("inf")) -> None:
         """Wait until readers of a topic see all committed steps."""
-        states.await_markers(self.client.topic(topic), self._known_ends(topic), self.runner.pause, deadline)
+        topics.await_markers(self.client.topic(topic), self._known_ends(topic), self.runner.pause, deadline)
 
     def forget(self, topic: str) -> None:
         """Forget the offsets of a topic that was created again."""

@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.specs import OF_RECORDS, PipelineError
+from strandline._jobs.topics import OF_RECORDS
 from strandline._postgres.database import quoted
 from strandline._postgres.target import BYTEA, TIMESTAMP, TIMESTAMPTZ
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline._pipelines.inputs import Ranges
+    from strandline._jobs.topics import Ranges
     from strandline._postgres.specs import SinkSpec
     from strandline._postgres.target import Target
     from strandline.scan import Scan

@@ -17,20 +17,21 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._clock import monotonic
-from strandline._pipelines import states
-from strandline._pipelines.inputs import topic_id
-from strandline._pipelines.job import RETRY
-from strandline._pipelines.specs import OF_RECORDS, PipelineError
-from strandline._pipelines.topics import configs_of, exists
+from strandline._jobs import topics
+from strandline._jobs.display import newest_rows
+from strandline._jobs.origins import Lineage, lineage_of, lineage_of_topic, topic_id
+from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
 from strandline._postgres import target as targets
 from strandline._postgres.database import DatabaseRunner, end_other_backends, one, quoted, reason, table_name
 from strandline._postgres.rows import Reader
+from strandline.errors import JobError, PipelineError
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline._pipelines.inputs import Ranges
+    from strandline._jobs.status import PipelineStatus
+    from strandline._jobs.topics import Ranges
     from strandline._postgres.database import Connection
     from strandline._postgres.specs import SinkSpec
     from strandline._postgres.target import Target
@@ -59,7 +60,7 @@ class SinkRunner(DatabaseRunner):
         self.spec, self.topic, self._start = spec, client.topic(spec.topic), spec.start
         # The state, as the database has it.
         self._offsets: dict[int, int] = {}
-        self._topic_id: str | None = None
+        self._lineage = Lineage(("",))
         self._unread_since = 0.0
         # The offsets at which a run with `until` ends.
         self._goal: dict[int, int] | None = None
@@ -76,15 +77,7 @@ class SinkRunner(DatabaseRunner):
         if is_missing and self.until is None:
             # All records of a topic that is created later are new.
             self._start = "earliest" if isinstance(self._start, str) and self._start == "latest" else self._start
-            self.log_once("topic", f"waits for topic {self.spec.topic}, which does not exist")
-            self.begun.set()
-            while is_missing:
-                self.pause(RETRY)
-                try:
-                    is_missing = not exists(self.client, self.spec.topic)
-                except errors.KafkaError as error:
-                    if not error.retriable:
-                        raise
+            self.await_topics([self.spec.topic])
 
     def _describe(self, db: Connection) -> Target:
         spec = self.spec
@@ -101,14 +94,14 @@ class SinkRunner(DatabaseRunner):
         statement = f"CREATE TABLE {table_name(spec.table)} ({', '.join(parts)})"
         raise PipelineError(f"table {spec.table} of {self.title} does not exist: complete and run {statement}")
 
-    def _needs_reset(self, problem: str) -> PipelineError:
+    def _needs_reset(self, problem: str) -> JobError:
         return self.needs_reset(problem, "it begins at its start=, and the rows of the table stay")
 
     def _scan(self, ranges: Ranges | None = None, **options: Any) -> Scan:
         """Return a scan of these offsets, or of the whole topic. Refuse another topic than that of the state."""
         bounds = [{partition: it[side] for partition, it in ranges.items()} for side in (0, 1)] if ranges else []
         scan: Scan = self.topic.scan(*bounds, partitions=sorted(ranges) if ranges else None, **options)
-        if topic_id(scan) != self._topic_id:
+        if topic_id(scan) != self._lineage.own_id:
             raise self._needs_reset(f"topic {self.spec.topic} was deleted and created again")
         for partition, offsets in (ranges or {}).items():
             if scan.ranges.get(partition) != offsets:
@@ -135,21 +128,43 @@ class SinkRunner(DatabaseRunner):
             if row is None:
                 scan = self.topic.scan(self._start, columns=["offset"])
                 firsts = {partition: first for partition, (first, _) in scan.ranges.items()}
-                values = [self.name, self.id, self.spec.topic, topic_id(scan), target.oid, json.dumps(firsts)]
+                saved_id = lineage_of(self.client, scan).saved_id
+                values = [self.name, self.id, self.spec.topic, saved_id, target.oid, json.dumps(firsts)]
                 insert = f"INSERT INTO {state} (name, {columns}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
                 query = f"{insert} ON CONFLICT DO NOTHING RETURNING {columns}"
                 if (row := db.execute(query, [*values, time.time()]).fetchone()) is None:
                     raise self.replaced()
-            run, topic, self._topic_id, oid, offsets, self._unread_since = row
+            run, topic, saved_id, oid, offsets, self._unread_since = row
             if topic != self.spec.topic:
                 raise self._needs_reset(f"its topic was {topic} and not {self.spec.topic}")
             if oid != target.oid:
                 raise self._needs_reset(f"table {self.spec.table} is not the one that it has written before")
-            if run != self.id:
-                db.execute(f"UPDATE {state} SET run = $2 WHERE name = $1", [self.name, self.id])
-        self.has_saved_id()
-        self._offsets = {int(partition): offset for partition, offset in offsets.items()}
+            lineage = self._lineage = lineage_of_topic(self.client, topic)
+            if not lineage.continues(saved_id):
+                raise self._needs_reset(f"topic {topic} was deleted and created again")
+            if lineage.has_failed_over(saved_id):
+                self.warn_of_failover(topic)
+            self._offsets = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}
+            if run != self.id or saved_id != lineage.saved_id:
+                query = f"UPDATE {state} SET run = $2, topic_id = $3, offsets = $4 WHERE name = $1"
+                db.execute(query, [self.name, self.id, lineage.saved_id, json.dumps(self._offsets)])
+        self.note_id_saved()
         self._count_committed()
+
+    def saved_status(self) -> PipelineStatus:
+        """Return the lag of the offsets that the database has."""
+        with self.explained(), self.connect() as db:
+            state = quoted(self._describe(db).schema, "strandline_state")
+            row = None
+            if one(db, "SELECT to_regclass($1) IS NOT NULL", state):
+                row = db.execute(f"SELECT topic_id, offsets FROM {state} WHERE name = $1", [self.name]).fetchone()
+        if exists(self.client, self.spec.topic):
+            saved_id, offsets = row or (None, {})
+            scan = self.topic.scan("earliest" if row else self._start, columns=["offset"])
+            lineage = lineage_of(self.client, scan)
+            positions = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}
+            self.report(lag=lag_of(scan.ranges, positions if lineage.continues(saved_id) else {}))
+        return self.status
 
     def _count_committed(self) -> None:
         """Add the counts of the last step to the status, if its commit has taken place."""
@@ -164,7 +179,7 @@ class SinkRunner(DatabaseRunner):
             self._claim(db, target)
             targets.create_stage(db, target)
             self._ends()
-            self.has_begun()
+            self.note_begun()
             self._show_offsets()
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
             milestone: tuple[float, dict[int, int]] | None = None
@@ -204,7 +219,7 @@ class SinkRunner(DatabaseRunner):
         ranges = self._scan(columns=["offset"]).ranges
         for partition, (first, end) in ranges.items():
             offset = self._offsets.get(partition, 0)
-            if offset < first or (offset > end and offset > states.ends(self.topic)[partition]):
+            if offset < first or (offset > end and offset > topics.ends(self.topic)[partition]):
                 raise self._needs_reset(f"offset {offset} of {self.spec.topic}-{partition} is not in the log")
         return {partition: end for partition, (_, end) in ranges.items()}
 
@@ -247,7 +262,7 @@ class SinkRunner(DatabaseRunner):
         self._offsets = offsets
         self._count_committed()
         if rows.num_rows:
-            newest = rows.take(list(range(max(0, rows.num_rows - 10), rows.num_rows)))
+            newest = newest_rows(rows)
             self.newest = pa.table(newest.columns[: len(target.written)], [it.name for it in target.written])
         self._show_offsets()
 

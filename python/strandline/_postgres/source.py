@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from strandline._pipelines.specs import PipelineError
 from strandline._postgres.database import one, quoted, table_name
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

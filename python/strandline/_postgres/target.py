@@ -13,8 +13,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
-from strandline._pipelines.specs import PipelineError
 from strandline._postgres.database import one, quoted, table_name
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from strandline._postgres.database import Connection

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._pipelines import service
-from strandline._pipelines.live import LivePipeline
+from strandline._jobs import service
+from strandline._jobs.run import Run
 from strandline._postgres import capture, events, journal, replication
 from support.postgres import Database
 from support.waiting import until
@@ -266,7 +266,7 @@ def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pyte
     first = small.capture().start()
     small.db("INSERT INTO t VALUES (3)")
     assert frozen.wait(60)
-    with LivePipeline(small.capture()._new_runner(None)) as second:
+    with Run(small.capture()._new_runner(None)) as second:
         until("the second one has written", lambda: second.status().written)
         backend = small.slot("active_pid")
         thawed.set()

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 import strandline as sl
-from strandline._pipelines import service
+from strandline._jobs import service
 from support import soak
 from support.brokers import Broker
 from support.postgres import Database

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.live import LivePipeline
+from strandline._jobs.run import Run
 from strandline._postgres import rows, sink, target
 from support.postgres import PASSWORD, Database
 from support.waiting import until
@@ -214,7 +214,7 @@ def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.M
     monkeypatch.setattr(target, "write", freezing)
     first = case.sink().start()
     assert frozen.wait(60)
-    with LivePipeline(case.sink()._new_runner(None)) as second:
+    with Run(case.sink()._new_runner(None)) as second:
         until("the second one has written", lambda: second.status().written)
         thawed.set()
         with pytest.raises(sl.PipelineError, match="started or reset elsewhere"):
@@ -242,7 +242,7 @@ def test_a_commit_without_an_answer_counts_once(case: Case, monkeypatch: pytest.
 
 
 def test_a_sink_that_waits_for_a_lock_can_be_stopped(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline._pipelines.live.PATIENCE", 0.05)
+    monkeypatch.setattr("strandline._jobs.run.PATIENCE", 0.05)
     case.db("CREATE TABLE t (id int)")
     with case.db.connect() as other, case.sink(start="latest").start() as live:
         other.execute("LOCK t IN SHARE MODE")

@@ -80,7 +80,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
     names += r"|typing\.(Format|FrameKind|ValueFormat)"
     names += r"|_workers\.loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"
-    names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_pipelines\.specs\.PipelineStatus"
+    names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status|_jobs\.\w+\.pa"
     # psycopg's own overloads.
     names += r"|_postgres\.database\.Connection\.cursor"
     allowed.write_text(rf"strandline\.({names})")

@@ -43,8 +43,8 @@ def test_each_public_name_has_a_page() -> None:
     pages = "".join(page.read_text() for page in REFERENCE.glob("*.md"))
     rendered = set(re.findall(r"(?m)^::: strandline\.(\w+)$", pages))
     errors = set(re.findall(r"(?m)^\| `(\w+)`", ERRORS.read_text()))
-    # The page of `strandline.types` has the named tuples, and the index names the version.
-    assert set(sl.__all__) - rendered - errors - set(sl.types.__all__) == {"errors", "__version__"}
+    # The page of `strandline.types` has the named tuples, the index names the version, and `LivePipeline` is `Run`.
+    assert set(sl.__all__) - rendered - errors - set(sl.types.__all__) == {"errors", "__version__", "LivePipeline"}
 
 
 if __name__ == "__main__":

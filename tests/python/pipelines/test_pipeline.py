@@ -15,7 +15,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines import service
+from strandline._jobs import service
 from support import soak
 from support.pipelines import TIMES, copy, pipeline, run, send, written
 from support.waiting import until

@@ -13,7 +13,7 @@ import pytest
 import strandline as sl
 from strandline._pipelines.runner import Runner
 from strandline._pipelines.sql import parsed
-from strandline._pipelines.store import Store
+from strandline._pipelines.writer import StepWriter
 from strandline.types import Acl
 from support.pipelines import TIMES, pipeline, run, send, written
 from support.waiting import until
@@ -232,19 +232,19 @@ def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster
     assert run(cluster, "SELECT ts FROM events JOIN known ON id = ts ORDER BY ts", inputs=inputs, window=None) == [2, 3]
 
 
-@pytest.mark.parametrize("before", ["_check_state_topic", "load"])
+@pytest.mark.parametrize("before", ["_find_state_topic_id", "load"])
 def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.MonkeyPatch, before: str) -> None:
     timeouts: dict[str, Any] = {"default_api_timeout_ms": 500, "request_timeout_ms": 500, "max_block_ms": 500}
     with sl.Cluster(isolation="process") as cluster, sl.connect(cluster.bootstrap_servers, **timeouts) as client:
         send(cluster, [1])
-        broker, original = cluster.brokers[0], getattr(Store, before)
+        broker, original = cluster.brokers[0], getattr(StepWriter, before)
 
-        def paused_once(store: Store) -> Any:
-            monkeypatch.setattr(Store, before, original)
+        def paused_once(store: StepWriter) -> Any:
+            monkeypatch.setattr(StepWriter, before, original)
             broker.pause()
             return original(store)
 
-        monkeypatch.setattr(Store, before, paused_once)
+        monkeypatch.setattr(StepWriter, before, paused_once)
         monkeypatch.setattr(Runner, "pause", lambda *_: broker.resume())
         made = client.pipeline("p", "SELECT ts FROM events", inputs=INFERRED, output="out")
         assert made.run(until="end").written == 1

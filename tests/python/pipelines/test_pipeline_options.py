@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines import service
+from strandline._jobs import service
 from strandline._pipelines.times import parse_times
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until

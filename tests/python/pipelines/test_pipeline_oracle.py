@@ -18,7 +18,7 @@ import pytest
 import strandline as sl
 from strandline._pipelines.runner import Runner
 from strandline._pipelines.steps import Steps
-from strandline._pipelines.store import Store
+from strandline._pipelines.writer import StepWriter
 from support.pipelines import CrashError, settle
 from support.soak import TIMES
 from support.waiting import until
@@ -83,23 +83,23 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
 
 def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: float = 0.25) -> None:
     """Let steps fail before their transaction, in it, and after it."""
-    commit, send = Store.commit, Store._send
+    commit, send = StepWriter.write_step, StepWriter.send
 
     def maybe(probability: float) -> None:
         if chance.random() < probability:
             raise CrashError
 
-    def committing(store: Store, *arguments: Any) -> None:
+    def committing(store: StepWriter, *arguments: Any) -> None:
         maybe(rate / 5)
         commit(store, *arguments)
         maybe(rate)
 
-    def sending(store: Store, *arguments: Any, **options: Any) -> None:
+    def sending(store: StepWriter, *arguments: Any, **options: Any) -> None:
         send(store, *arguments, **options)
         maybe(rate)
 
-    monkeypatch.setattr(Store, "commit", committing)
-    monkeypatch.setattr(Store, "_send", sending)
+    monkeypatch.setattr(StepWriter, "write_step", committing)
+    monkeypatch.setattr(StepWriter, "send", sending)
 
 
 def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: Any, **options: Any) -> None:
@@ -271,7 +271,7 @@ class Process:
         try:
             if self.steps is None:
                 runner = Runner(spec, self.pipeline._query(), client, now=lambda: self.clock[0] / 1000)
-                self.steps = runner.begin(self.open.enter_context(closing(Store(spec, client))))
+                self.steps = runner.begin(self.open.enter_context(closing(StepWriter(spec, client))))
             self.steps.take()
         except CrashError:
             self.steps = None

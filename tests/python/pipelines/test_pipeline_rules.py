@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.store import Store
+from strandline._pipelines.writer import StepWriter
 from support.pipelines import TIMES, CrashError, copy, pipeline, run, send, settle, written
 from support.waiting import until
 
@@ -157,7 +157,7 @@ def test_an_old_process_does_not_fence_the_new_one_when_it_retries(
         raise sl.errors.NotEnoughReplicasError("for the test")
 
     send(cluster, [100, 1500])
-    monkeypatch.setattr("strandline._pipelines.store.Store._send", overtaken)
+    monkeypatch.setattr("strandline._jobs.log.StateLog.send", overtaken)
     with pytest.raises(sl.PipelineError, match="was started or reset elsewhere"):
         run(cluster)
 
@@ -168,7 +168,7 @@ def test_it_continues_after_an_error_that_may_pass(cluster: sl.Cluster, monkeypa
         raise sl.errors.NotEnoughReplicasError("for the test")
 
     send(cluster, [100, 1500])
-    monkeypatch.setattr("strandline._pipelines.store.Store._send", failing)
+    monkeypatch.setattr("strandline._jobs.log.StateLog.send", failing)
     assert run(cluster) == [100]
 
 
@@ -251,15 +251,15 @@ def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cl
 
 
 def test_a_transaction_that_has_timed_out_is_no_takeover(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    send_table = Store._send
+    send_table = StepWriter.send
 
-    def timing_out(store: Store, *arguments: Any, **options: Any) -> None:
+    def timing_out(store: StepWriter, *arguments: Any, **options: Any) -> None:
         monkeypatch.undo()
         send_table(store, *arguments, **options)
         assert cluster.admin().abort_transaction("p")
 
     send(cluster, [100, 1500])
-    monkeypatch.setattr(Store, "_send", timing_out)
+    monkeypatch.setattr(StepWriter, "send", timing_out)
     assert run(cluster) == [100]
 
 

@@ -17,7 +17,7 @@ import strandline as sl
 from strandline._pipelines.keyed import KeyedRows
 from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
 from strandline._pipelines.runner import Runner
-from strandline._pipelines.store import Store
+from strandline._pipelines.writer import StepWriter
 from support.pipelines import pipeline, send, written
 
 TOTAL = {"user": pa.string(), "n": pa.int64()}
@@ -321,7 +321,7 @@ def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplo
     send(own, [0, 5000])
     waiting, clock = pipeline(own, idle="30s"), [0.0]
     runner = Runner(waiting._spec, waiting._query(), own, now=lambda: clock[0])
-    with closing(Store(waiting._spec, own)) as store:
+    with closing(StepWriter(waiting._spec, own)) as store:
         steps = runner.begin(store)
         for clock[0] in (0.0, 6.0):
             steps.take()

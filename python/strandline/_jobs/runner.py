@@ -1,28 +1,26 @@
-"""What all jobs share. A job is a pipeline, a sink or a capture.
-
-A `BaseJob` is the description that the user holds. Each run of it has a `BaseRunner`, whose `attempt` continues from
-the saved state, and is repeated after a failure that may pass.
-"""
+"""One run of a job. Its `attempt` continues from the saved state, and is repeated after a failure that may pass."""
 
 from __future__ import annotations
 
 import logging
 import threading
 import uuid
+import warnings
 from abc import ABC, abstractmethod
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from strandline import errors
-from strandline._pipelines.live import LivePipeline, stop_earlier
-from strandline._pipelines.specs import PipelineError, PipelineStatus
+from strandline._jobs.identity import JobId
+from strandline._jobs.status import JobStatus
+from strandline._jobs.topics import exists
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Iterable
 
     import pyarrow as pa
 
-    from strandline._strandline import Client, Cluster
+StatusT = TypeVar("StatusT", bound=JobStatus)
 
 LOG = logging.getLogger("strandline")
 # The pause after a failure, in seconds.
@@ -42,16 +40,19 @@ class _Stopped(Exception):
     """Ends a wait of a job that was stopped."""
 
 
-class BaseRunner(ABC):
+class BaseRunner(ABC, Generic[StatusT]):
     """One run of a job. Other threads may read `status` and `newest`, set `stopping`, and call `interrupt`."""
 
     kind: ClassVar[str]
 
-    def __init__(self, name: str, client: Any, until: str | None) -> None:
-        """Create it; sends no request yet."""
-        self.name, self.client, self.until = name, client, until
-        self.title = f"{self.kind} {name!r}"
-        self.status = PipelineStatus()
+    def __init__(self, name: str, client: Any, until: str | None, status: StatusT) -> None:
+        """Create it with its first status; sends no request yet."""
+        self.name = name
+        self.client = client
+        self.until = until
+        self.job = JobId(self.kind, name)
+        self.title = self.job.title
+        self.status = status
         # Saved in the state, so that a run can see that another one has taken over.
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
@@ -72,7 +73,11 @@ class BaseRunner(ABC):
     def attempt(self) -> None:
         """Continue from the saved state, and return when the job has reached `until`."""
 
-    def interrupt(self) -> None:  # noqa: B027
+    @abstractmethod
+    def saved_status(self) -> StatusT:
+        """Return the lag of the saved state. This changes nothing, and fences no run."""
+
+    def interrupt(self) -> None:
         """End a wait that does not look at `stopping`, if the job has such waits."""
 
     def pause(self, seconds: float) -> None:
@@ -82,15 +87,44 @@ class BaseRunner(ABC):
 
     def report(self, **counts: Any) -> None:
         """Replace some counts of the status."""
-        status = PipelineStatus(*(counts.pop(name, value) for name, value in self.status._asdict().items()))
-        vars(status).update(vars(self.status), **counts)
-        self.status = status
+        self.status = self.status._with(**counts)
+
+    def count(self, **rows: int) -> None:
+        """Add to some counts of the status."""
+        self.report(**{name: getattr(self.status, name) + count for name, count in rows.items()})
 
     def log_once(self, kind: str, sentence: str) -> None:
         """Log what the job does, unless this run has logged something of this kind."""
         if kind not in self._logged:
             self._logged.add(kind)
             LOG.warning("%s %s", self.title, sentence)
+
+    def warn_of_failover(self, topic: str) -> None:
+        """Warn, once in a run, that the saved state is from before a failover."""
+        if "failover" not in self._logged:
+            self._logged.add("failover")
+            sentence = f"{self.title} continues after a failover of topic {topic}"
+            effect = "results of the last seconds before it may be missing or repeated"
+            warnings.warn(f"{sentence}, so {effect}", stacklevel=1)
+
+    def wait_for(self, reason: str) -> None:
+        """Show what the job waits for, let `start` return, and pause."""
+        self.log_once(reason, f"waits for {reason}")
+        self.report(waits_for=reason)
+        self.begun.set()
+        self.pause(RETRY)
+
+    def await_topics(self, topics: Iterable[str]) -> None:
+        """Wait until these topics exist, which did not when they were last asked for."""
+        missing = list(topics)
+        while missing:
+            self.wait_for(f"topic {missing[0]}, which does not exist")
+            try:
+                missing = [topic for topic in missing if not exists(self.client, topic)]
+            except errors.KafkaError as error:
+                if not error.retriable:
+                    raise
+        self.report(waits_for=None)
 
     @property
     def has_loaded_state(self) -> bool:
@@ -104,16 +138,20 @@ class BaseRunner(ABC):
         if run not in self._known_runs:
             raise self.replaced()
 
-    def has_saved_id(self) -> None:
+    def note_id_saved(self) -> None:
         """Note that from here on a state without an id is that of a reset."""
         if self._known_runs is not None:
             self._known_runs.discard(None)
 
-    def replaced(self) -> PipelineError:
+    def replaced(self) -> errors.JobError:
         """Return the error of a run that is not the owner of the state."""
-        return PipelineError(f"{self.title} was started or reset elsewhere, so this one has stopped")
+        return self.job.error(f"{self.title} was started or reset elsewhere, so this one has stopped")
 
-    def has_begun(self) -> None:
+    def needs_reset(self, problem: str, effect: str) -> errors.JobError:
+        """Return the error for a state that cannot be continued."""
+        return self.job.error(f"{self.title} cannot continue, because {problem}: after reset() {effect}")
+
+    def note_begun(self) -> None:
         """Note that an attempt has found its topics, and has saved its start."""
         self._has_found_topics = True
         self.begun.set()
@@ -123,12 +161,13 @@ class BaseRunner(ABC):
         if self.has_query_failed or not isinstance(error, errors.KafkaError):
             return False
         if isinstance(error, errors.UnknownTopicOrPartitionError):
-            had_found, self._has_found_topics = self._has_found_topics, False
+            had_found = self._has_found_topics
+            self._has_found_topics = False
             return had_found
         # The run that this one replaces may have fenced it, before it could see the new state.
         return isinstance(error, OF_PRODUCER) or error.retriable
 
-    def run(self) -> PipelineStatus:
+    def run(self) -> StatusT:
         """Run until it is stopped, or has caught up. After a failure that may pass it continues from its state."""
         with suppress(_Stopped):
             self.prepare()
@@ -143,75 +182,3 @@ class BaseRunner(ABC):
                         LOG.warning("%s tries to continue from its last step: %s", self.title, error)
                     self.pause(RETRY)
         return self.status
-
-
-class BaseJob(ABC):
-    """The description of a job."""
-
-    _kind: ClassVar[str]
-
-    @property
-    @abstractmethod
-    def name(self) -> str:
-        """Its name."""
-
-    @property
-    @abstractmethod
-    def _client(self) -> Cluster | Client:
-        """The cluster of its topics."""
-
-    @abstractmethod
-    def _new_runner(self, until: str | None) -> BaseRunner:
-        """Return a new run."""
-
-    def _reads(self) -> set[str]:
-        """Return the topics that it reads."""
-        return set()
-
-    def _writes(self, topic: str) -> bool:
-        """Return whether it is known to write a topic."""
-        return False
-
-    def _create_outputs(self, topics: Collection[str]) -> None:  # noqa: B027
-        """Create those of these topics that it would create only after its own inputs exist."""
-
-    def _stop_earlier(self) -> None:
-        stop_earlier(self._client, self._kind, self.name)
-
-    def run(self, until: Literal["latest", "end"] | None = None) -> PipelineStatus:
-        """Catch up, and then go on until Ctrl-C. A job of this name that runs elsewhere stops.
-
-        Parameters
-        ----------
-        until : {"latest", "end"}, optional
-            Returns once all that exists now is written. The two differ only for the windows of a pipeline.
-
-        Returns
-        -------
-        PipelineStatus
-            The numbers of rows that were `read`, `written` and `rejected`, and the `lag`.
-
-        Raises
-        ------
-        PipelineError
-            If it was started elsewhere, or cannot go on.
-        """
-        if until not in (None, "latest", "end"):
-            sentence = f'until is {until!r}: it must be "latest", "end" or None'
-            raise ValueError(sentence)
-        self._stop_earlier()
-        return self._new_runner(until).run()
-
-    def start(self) -> LivePipeline:
-        """Run it in a thread, in place of a job of this kind and name that this process has started.
-
-        It returns once the job has fixed its start, so ``start="latest"`` includes each record that is sent later.
-
-        Returns
-        -------
-        LivePipeline
-            A notebook shows its newest rows, rate, lag and rejected rows. It has `status()`, `wait(timeout)`, `stop()`
-            and `running`, and stops at the end of a ``with`` block. The methods raise the error that has ended it.
-        """
-        self._stop_earlier()
-        return LivePipeline(self._new_runner(None))

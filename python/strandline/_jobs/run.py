@@ -8,10 +8,12 @@ import logging
 import math
 import sys
 import threading
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._arguments import convert
 from strandline._clock import monotonic
+from strandline._jobs.display import html_table
+from strandline._jobs.runner import StatusT
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -19,23 +21,22 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from strandline._pipelines.job import BaseRunner
-    from strandline._pipelines.specs import PipelineStatus
+    from strandline._jobs.identity import JobId
+    from strandline._jobs.runner import BaseRunner
     from strandline.typing import Duration
 
 LOG = logging.getLogger("strandline")
-# The jobs that run in this process, by cluster, kind and name.
-_RUNNING: dict[tuple[str, str, str], LivePipeline] = {}
+# The jobs that run in this process, by the address of their cluster.
+_RUNNING: dict[tuple[str, JobId], Run[Any]] = {}
 # How often a display is updated, in seconds.
 REFRESH = 1.0
 # How long a job that is stopped may wait within its step, in seconds.
 PATIENCE = 3.0
 
 
-def stop_earlier(client: Any, kind: str, name: str) -> None:
-    """Stop the job of this name that this process has started before, as when a notebook's cell runs again."""
-    if (earlier := _RUNNING.get((client.bootstrap_servers, kind, name))) is not None:
-        earlier._halt()
+def running_here(client: Any, job: JobId) -> Run[Any] | None:
+    """Return the run of a job that this process has started, if it has not ended."""
+    return _RUNNING.get((client.bootstrap_servers, job))
 
 
 @atexit.register
@@ -44,8 +45,8 @@ def _stop_all() -> None:
         live._halt(10)
 
 
-class LivePipeline:
-    """A pipeline, a sink, a capture or a mirror that runs in a thread; created by their method `start`.
+class Run(Generic[StatusT]):
+    """A job that runs in a thread; created by the method `start` of the job. `LivePipeline` is another name for it.
 
     A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
     the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
@@ -53,10 +54,10 @@ class LivePipeline:
 
     __module__ = "strandline"
 
-    def __init__(self, runner: BaseRunner, is_cancelled: Callable[[], object] = bool) -> None:
+    def __init__(self, runner: BaseRunner[StatusT], is_cancelled: Callable[[], object] = bool) -> None:
         """Start the thread, and wait until the job has saved its start or has failed, or the wait is cancelled."""
         self._runner = runner
-        self._key = (runner.client.bootstrap_servers, runner.kind, runner.name)
+        self._key = (runner.client.bootstrap_servers, runner.job)
         self._error: BaseException | None = None
         self._ended = threading.Event()
         self._last = (monotonic(), 0, 0.0)
@@ -95,18 +96,18 @@ class LivePipeline:
         """Whether it has not ended yet."""
         return not self._ended.is_set()
 
-    def status(self) -> PipelineStatus:
+    def status(self) -> StatusT:
         """Return its counts and its lag, or raise the error that has ended it."""
         if self._error is not None:
             raise self._error
         return self._runner.status
 
-    def wait(self, timeout: Duration | None = None) -> PipelineStatus:
+    def wait(self, timeout: Duration | None = None) -> StatusT:
         """Wait until it has ended, at most `timeout` seconds, and return `status()`."""
         self._ended.wait(None if timeout is None else convert.seconds("timeout", timeout))
         return self.status()
 
-    def stop(self) -> PipelineStatus:
+    def stop(self) -> StatusT:
         """End it after its current step, and return `status()`. Open windows stay open for the next run."""
         self._halt()
         return self.status()
@@ -126,22 +127,14 @@ class LivePipeline:
             self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
         state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
         state = state if self._error is None else f"failed: {self._error}"
-        counts = f"{status.read:,} read, {status.written:,} written, {status.rejected:,} rejected, lag {status.lag:,}"
-        counts += f", {status.waiting:,} waiting in open windows" if status.waiting else ""
-        counts += "" if status.wal_bytes is None else f" bytes, the slot holds {status.wal_bytes:,} bytes of WAL"
+        counts = status._summary()
         counts += f"; waits for {status.waits_for}" if status.waits_for and self.running else ""
         return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:
-        def row(tag: str, cells: Any) -> str:
-            return "<tr>" + "".join(f"<{tag}>{html.escape(f'{cell!s:.80}')}</{tag}>" for cell in cells) + "</tr>"
-
         page = f"<p>{html.escape(repr(self))}</p>"
         if (newest := self._runner.newest) is not None:
-            from strandline._pipelines.store import printable
-
-            rows = "".join(row("td", values.values()) for values in printable(newest))
-            page += f"<table>{row('th', newest.column_names)}{rows}</table>"
+            page += html_table(newest)
         return page
 
     def _ipython_display_(self) -> None:

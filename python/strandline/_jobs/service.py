@@ -1,4 +1,4 @@
-"""`strandline run FILE.py`: runs the pipelines, sinks and captures that a file defines, as a service."""
+"""`strandline run FILE.py`: runs the jobs that a file defines, as a service."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import threading
 import traceback
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 
-from strandline._pipelines.job import BaseJob
-from strandline._pipelines.live import LivePipeline
-from strandline._pipelines.specs import PipelineError
-from strandline.errors import KafkaError
+from strandline._jobs.job import BaseJob
+from strandline._jobs.run import Run
+from strandline.errors import JobError, KafkaError
 
 # The name after `strandline_pipeline_`, the field of the status, the type and the text of each metric.
 METRICS = [
@@ -28,12 +28,12 @@ METRICS = [
 ]
 
 
-def metrics(running: dict[str, LivePipeline]) -> str:
+def metrics(running: dict[str, Run[Any]]) -> str:
     """Return the metrics in Prometheus' format."""
     lines = []
     for name, field, kind, text in METRICS:
         name = f"strandline_pipeline_{name}"
-        values = {it: getattr(live._runner.status, field) for it, live in running.items()}
+        values = {it: getattr(live._runner.status, field, None) for it, live in running.items()}
         samples = [f'{name}{{pipeline="{it}"}} {value}' for it, value in values.items() if value is not None]
         if samples or field != "wal_bytes":
             lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}", *samples]
@@ -41,7 +41,7 @@ def metrics(running: dict[str, LivePipeline]) -> str:
 
 
 class _Server(ThreadingHTTPServer):
-    running: dict[str, LivePipeline]
+    running: dict[str, Run[Any]]
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -60,7 +60,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Log no request."""
 
 
-def _serve(address: str, running: dict[str, LivePipeline]) -> None:
+def _serve(address: str, running: dict[str, Run[Any]]) -> None:
     host, _, port = address.rpartition(":")
     server = _Server((host or "127.0.0.1", int(port)), _Handler)
     server.running = running
@@ -70,7 +70,7 @@ def _serve(address: str, running: dict[str, LivePipeline]) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
-    description = "Run the pipelines, sinks and captures in the variables of a file."
+    description = "Run the jobs in the variables of a file: pipelines, views, exports, sinks, captures and mirrors."
     parser = argparse.ArgumentParser("strandline run", description=description)
     parser.add_argument("file", type=Path, metavar="FILE.py")
     until = "catch up and end, instead of waiting for SIGTERM; end also closes the open windows"
@@ -83,7 +83,7 @@ def main(arguments: list[str]) -> int:
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     sys.path.insert(0, str(given.file.resolve().parent))
-    found: dict[str, BaseJob] = {}
+    found: dict[str, BaseJob[Any]] = {}
     for value in runpy.run_path(str(given.file)).values():
         items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
         for it in (it for it in items if isinstance(it, BaseJob)):
@@ -91,7 +91,9 @@ def main(arguments: list[str]) -> int:
                 kind = it._kind if it._kind == other._kind else "job"
                 parser.error(f"{given.file} has two {kind}s named {it.name!r}: rename one")
     if not found:
-        advice = "assign the result of client.pipeline(...), sink(...) or capture(...) to a variable"
+        advice = (
+            "assign the result of client.pipeline(...), view(...), export(...), sink(...) or capture(...) to a variable"
+        )
         parser.error(f"{given.file} has no pipeline: {advice}")
     try:
         found = _in_order(found)
@@ -101,7 +103,7 @@ def main(arguments: list[str]) -> int:
                 print(f"{name}: {job.run(until=given.until)}")
         else:
             _follow(found, given.metrics)
-    except (PipelineError, KafkaError, OSError) as error:
+    except (JobError, KafkaError, OSError) as error:
         print(f"strandline: {error}", file=sys.stderr)
         return 1
     except Exception:
@@ -110,7 +112,7 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
-def _in_order(jobs: dict[str, BaseJob]) -> dict[str, BaseJob]:
+def _in_order(jobs: dict[str, BaseJob[Any]]) -> dict[str, BaseJob[Any]]:
     """Put each job after those whose topics it reads, so that `--until` leaves nothing between them."""
     waiting, ordered = list(jobs.values()), {}
     while waiting:
@@ -121,25 +123,25 @@ def _in_order(jobs: dict[str, BaseJob]) -> dict[str, BaseJob]:
     return ordered
 
 
-def _create_links(jobs: list[BaseJob]) -> None:
+def _create_links(jobs: list[BaseJob[Any]]) -> None:
     """Create the outputs that other jobs read, because pipelines that read each other would wait for ever."""
     for job in jobs:
         job._create_outputs({topic for it in jobs if it is not job for topic in it._reads()})
 
 
-def _follow(jobs: dict[str, BaseJob], address: str | None) -> None:
+def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
     """Run jobs until a signal arrives, or one of them fails."""
     signals: list[int] = []
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _frame: signals.append(number))
-    running: dict[str, LivePipeline] = {}
+    running: dict[str, Run[Any]] = {}
     if address:
         _serve(address, running)
     try:
         # Readers first: one that starts at "latest" would miss what the others write before that.
         for name, job in reversed(jobs.items()):
             job._stop_earlier()
-            running[name] = LivePipeline(job._new_runner(None), lambda: signals)
+            running[name] = Run(job._new_runner(None), lambda: signals)
         print(f"running: {', '.join(jobs)}", flush=True)
         while not signals and all(live.running for live in running.values()):
             next(iter(running.values())).wait(0.1)

@@ -1,0 +1,343 @@
+"""The state of a job in the compacted topic `NAME-state`, committed in one transaction with the records of a step.
+
+Each record of that topic is a whole state as a JSON object. Its field `format` says which kind of job has written it.
+
+Crash: a step is committed whole or not at all. The next process first fences this one by the transactional id `NAME`,
+which ends its transaction, and then reads the last committed state.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+
+from strandline import errors
+from strandline._clock import monotonic
+from strandline._jobs import topics
+from strandline._jobs.display import printable
+from strandline._jobs.origins import topic_id
+from strandline._jobs.runner import OF_PRODUCER, RETRY
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    import pyarrow as pa
+
+    from strandline._jobs.identity import JobId
+    from strandline._jobs.runner import BaseRunner
+    from strandline._strandline import Delivery, Topic, Transaction
+
+# Small segments, because only closed ones are compacted.
+STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
+# The longest wait for the markers of a transaction at the end of a run, in seconds.
+SETTLING = 10.0
+# The longest time without a transaction, in seconds. The console shows by these that a job runs.
+HEARTBEAT = 10.0
+# Kafka's default of `transaction.max.timeout.ms`.
+_MAX_TIMEOUT_MS = 900_000
+
+
+class State(TypedDict, total=False):
+    """What the states of all kinds of job have."""
+
+    format: int | str
+    # The id of the run that owns the state. A reset writes a state without one.
+    run: str
+
+
+StateT = TypeVar("StateT", bound=State)
+
+
+def last_record(topic: Topic) -> dict[str, Any] | None:
+    """Return the last state that readers can see as committed, of any kind of job."""
+    first, end = topic.scan(columns=["offset"]).ranges[0]
+    count = 16
+    while first < end:
+        start = max(first, end - count)
+        if values := topic.scan(start, end, partitions=[0], columns=["value"]).to_pyarrow()["value"]:
+            state: dict[str, Any] = json.loads(values[-1].as_py())
+            return state
+        end = start
+        count *= 4
+    return None
+
+
+@dataclass(frozen=True)
+class StateFormat(Generic[StateT]):
+    """The format of the state of one kind of job."""
+
+    written: int | str
+    # The formats of earlier releases, which are read too.
+    earlier: tuple[int | str, ...] = ()
+
+    def last(self, job: JobId, client: Any) -> StateT | None:
+        """Return the last state that readers can see as committed; `None` if there is none, or not even its topic."""
+        try:
+            state: Any = last_record(client.topic(job.state_topic))
+        except errors.UnknownTopicOrPartitionError:
+            return None
+        if state is None or state.get("format") in (self.written, *self.earlier):
+            typed: StateT | None = state
+            return typed
+        problem = f"its state has format {state.get('format')}, not {self.written}"
+        cause = f"topic {job.state_topic} has the state of another kind of job, or of a later release"
+        raise job.error(f"{job.title} cannot continue, because {problem}, so {cause}: give it another name")
+
+
+def longest_transaction(client: Any) -> int:
+    """Return the brokers' limit for a transaction in milliseconds, or Kafka's default if they do not show it."""
+    admin = client.admin()
+    try:
+        broker = admin.describe_cluster().brokers[0].id
+        limit = admin.describe_configs(broker=broker).get("transaction.max.timeout.ms")
+    except errors.KafkaError as error:
+        if error.retriable:
+            raise
+        return _MAX_TIMEOUT_MS
+    return _MAX_TIMEOUT_MS if limit is None else int(limit.value)
+
+
+class RefusedRow(errors.JobError):
+    """A record of a step cannot be written, and another attempt would fail alike. The cause says why."""
+
+    def __init__(self, row: int) -> None:
+        """Create it with the number of the row in its table."""
+        super().__init__(f"row {row} was refused")
+        self.row = row
+
+
+class StateLog(Generic[StateT]):
+    """The producer of a job. Creating it fences every earlier one.
+
+    The first record of a step begins its transaction, and `commit` ends it. After an error the log must be closed.
+    """
+
+    def __init__(
+        self,
+        job: JobId,
+        client: Any,
+        state_format: StateFormat[StateT],
+        pause: Callable[[float], object] = time.sleep,
+        inputs: Iterable[str] = (),
+        **producer_configs: Any,
+    ) -> None:
+        """Create the topic of the state, and fence earlier processes. `pause` waits, and may raise to end a wait."""
+        self.job = job
+        self.client = client
+        self.pause = pause
+        self._format = state_format
+        self._inputs = list(inputs)
+        self._created: set[str] = set()
+        # The end of what was written, or may have been by an earlier process, by topic and partition.
+        self._committed: dict[str, dict[int, int]] = {}
+        # The same for the open transaction, and the deliveries of its single records.
+        self._uncommitted: dict[str, dict[int, int]] = {}
+        self._deliveries: list[tuple[str, Delivery]] = []
+        self._transaction: Transaction | None = None
+        # The group's offsets in the last transaction, and its time.
+        self._offsets: dict[TopicPartition, int] = {}
+        self._committed_at = monotonic()
+        self.create(job.state_topic, partitions=1, config=STATE_CONFIGS)
+        self.check_compacted(job.state_topic)
+        self.state_topic_id = self._find_state_topic_id()
+        with ExitStack() as stack:
+            self._producer = client.producer(transactional_id=job.name, linger_ms=0, **producer_configs)
+            stack.callback(self._producer.close)
+            self._group = client.consumer(group_id=job.name, enable_auto_commit=False)
+            stack.callback(self._group.close)
+            with self._producer.transaction():
+                pass
+            self._clients = stack.pop_all()
+
+    def close(self) -> None:
+        """Abort the open step, and close the clients."""
+        with self._clients, suppress(errors.KafkaError):
+            self.abort()
+
+    def _find_state_topic_id(self) -> str:
+        topic = self.client.topic(self.job.state_topic)
+        return topic_id(topics.once_known(lambda: topic.scan(columns=["offset"]), self.pause))
+
+    def check_compacted(self, topic: str) -> None:
+        """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
+        with suppress(errors.TopicAuthorizationFailedError):
+            policy = topics.once_known(self.client.topic(topic).configs, self.pause)["cleanup.policy"].value
+            if policy != "compact":
+                sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
+                raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there")
+
+    def create(self, topic: str, **options: Any) -> None:
+        """Create a topic with these options of `create_topic`, unless it exists.
+
+        If an input is replicated, the topic gets as many replicas.
+        """
+        if topic in self._created:
+            return
+        if not topics.exists(self.client, topic):
+            factor = topics.replicas_like(self.client, self._inputs)
+            self.client.create_topic(topic, replication_factor=factor, exist_ok=True, **options)
+            topics.once_known(lambda: self.client.topic(topic).partitions, self.pause)
+        self._created.add(topic)
+
+    def forget(self, topic: str) -> None:
+        """Forget what is known of a topic that was deleted."""
+        self._created.discard(topic)
+        self._committed.pop(topic, None)
+
+    def has_written(self, topic: str) -> bool:
+        """Return whether this producer has written to a topic. The fence has waited for the markers of earlier ones."""
+        return topic in self._committed
+
+    def written_ends(self, topic: str) -> dict[int, int]:
+        """Return the offsets after the records that this producer has sent to a topic, with those of the open step."""
+        return self._committed.get(topic, {}) | self._uncommitted.get(topic, {})
+
+    def settle(self, topic: str, deadline: float = math.inf) -> None:
+        """Wait until readers of a topic see all committed steps. A commit returns before its markers are written."""
+        if topic not in self._committed:
+            self._committed[topic] = topics.ends(self.client.topic(topic))
+        topics.await_markers(self.client.topic(topic), self._committed[topic], self.pause, deadline)
+
+    def settle_all(self) -> None:
+        """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""
+        deadline = monotonic() + SETTLING
+        for topic in list(self._committed):
+            self.settle(topic, deadline)
+
+    def load(self) -> StateT | None:
+        """Return the last committed state."""
+        self.settle(self.job.state_topic)
+        return self._format.last(self.job, self.client)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a step has sent records that are not committed yet."""
+        return self._transaction is not None
+
+    def _begin(self) -> Transaction:
+        if self._transaction is None:
+            self._transaction = self._producer.transaction().__enter__()
+        return self._transaction
+
+    def send_rows(self, topic: str, table: pa.Table, **options: Any) -> None:
+        """Send rows with these options of `send_table`. Raises `RefusedRow` if one of them can never be written."""
+        self._begin()
+        sent = self._producer.send_table(topic, table, **options)
+        if sent.failed:
+            # The other rows of a batch or a transaction fail with the one that was refused, and their errors say so.
+            row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
+            if error.retriable or isinstance(error, OF_PRODUCER):
+                raise error
+            raise RefusedRow(row) from error
+        ends = self._uncommitted.setdefault(topic, {})
+        for partition, part in sent.partitions.items():
+            ends[partition] = part.last_offset + 1
+
+    def send(self, topic: str, table: pa.Table, **options: Any) -> None:
+        """Send rows with these options of `send_table`. If one is refused, the error shows it."""
+        try:
+            self.send_rows(topic, table, **options)
+        except RefusedRow as refused:
+            shown = printable(table.slice(refused.row, 1))[0]
+            sentence = f"{self.job.title} could not write {shown!r:.300} to {topic}: {refused.__cause__}"
+            raise self.job.error(sentence) from refused.__cause__
+
+    def send_text(self, topic: str, key: str, text: str) -> None:
+        """Send one record to the first partition of a topic."""
+        self._begin()
+        self._deliveries.append((topic, self._producer.send(topic, text, key=key, partition=0)))
+
+    def commit(self, state: StateT, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
+        """Write the state, and commit the step.
+
+        The offsets are committed for the group `NAME`, only to show the lag: they would expire after seven days.
+        """
+        text = json.dumps({**state, "format": self._format.written}, separators=(",", ":"))
+        self.send_text(self.job.state_topic, self.job.name, text)
+        transaction = self._begin()
+        if offsets:
+            self._offsets = {TopicPartition(*key): offset for key, offset in offsets.items()}
+            transaction.send_offsets(self._group, self._offsets)
+        self._transaction = None
+        transaction.__exit__(None, None, None)
+        self._committed_at = monotonic()
+        for topic, delivery in self._deliveries:
+            if (offset := delivery.result().offset) is not None:
+                self._uncommitted.setdefault(topic, {})[0] = offset + 1
+        for topic, ends in self._uncommitted.items():
+            self._committed.setdefault(topic, {}).update(ends)
+        self._uncommitted = {}
+        self._deliveries = []
+
+    def abort(self) -> None:
+        """Drop the records of the open step, if there is one."""
+        transaction = self._transaction
+        self._transaction = None
+        self._uncommitted = {}
+        self._deliveries = []
+        if transaction is not None:
+            transaction.__exit__(errors.JobError, errors.JobError("the step is aborted"), None)
+
+    def heartbeat(self) -> None:
+        """Commit the group's offsets again if there has been no step for a while. This writes no record."""
+        if self._offsets and not self.is_open and monotonic() >= self._committed_at + HEARTBEAT:
+            with self._producer.transaction() as transaction:
+                transaction.send_offsets(self._group, self._offsets)
+            self._committed_at = monotonic()
+
+
+def _owner_of(state: State | None) -> str | None:
+    return None if state is None else state.get("run")
+
+
+class Ownership(Generic[StateT]):
+    """Keeps a run's claim on the state over all its attempts, each of which has a new `StateLog`."""
+
+    def __init__(self, runner: BaseRunner[Any], state_format: StateFormat[StateT], if_deleted: str) -> None:
+        """Create it. `if_deleted` ends the message of a run whose topic `NAME-state` was deleted."""
+        self._runner = runner
+        self._format = state_format
+        self._if_deleted = if_deleted
+        self._topic_id: str | None = None
+
+    def check_topic(self) -> None:
+        """Stop if the topic with the state was deleted."""
+        job = self._runner.job
+        # A broker that has just started may not know the topic yet.
+        for delay in (0, RETRY):
+            time.sleep(delay)
+            with suppress(errors.UnknownTopicOrPartitionError):
+                if topic_id(self._runner.client.topic(job.state_topic).scan(columns=["offset"])) == self._topic_id:
+                    return
+                break
+        raise job.error(f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._if_deleted}")
+
+    def check(self) -> None:
+        """Stop if the state has another owner since the last attempt, because a new producer would fence that one."""
+        runner = self._runner
+        if runner.has_loaded_state:
+            self.check_topic()
+            runner.check_owner(_owner_of(self._format.last(runner.job, runner.client)))
+
+    def load(self, log: StateLog[StateT]) -> StateT | None:
+        """Return the state that an attempt continues. The attempt must save the run's id in its first commit."""
+        self._topic_id = log.state_topic_id
+        state = log.load()
+        self._runner.check_owner(_owner_of(state))
+        return state
+
+    @contextmanager
+    def new_log(self, inputs: Iterable[str] = (), **producer_configs: Any) -> Iterator[StateLog[StateT]]:
+        """Return the log for the next attempt, unless the state has another owner."""
+        self.check()
+        runner = self._runner
+        log = StateLog(runner.job, runner.client, self._format, runner.pause, inputs, **producer_configs)
+        try:
+            yield log
+        finally:
+            log.close()

@@ -1,0 +1,86 @@
+"""The counts of a job."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class _Counts(NamedTuple):
+    read: int = 0
+    written: int = 0
+    rejected: int = 0
+    lag: int = 0
+    closed: int | None = None
+
+
+class JobStatus(_Counts):
+    """What a job has done since it was started, and how far it lags.
+
+    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet.
+    ``waits_for`` names what it waits for, such as a topic that does not exist, and what ends the wait.
+    """
+
+    waits_for: str | None = None
+
+    def _with(self, **changes: Any) -> Self:
+        """Return a copy with other values for some counts and attributes."""
+        counts = [changes.pop(name, count) for name, count in self._asdict().items()]
+        changed = type(self)(*counts)
+        vars(changed).update(vars(self), **changes)
+        return changed
+
+    def _summary(self) -> str:
+        """Return the counts for the display of a run."""
+        return f"{self.read:,} read, {self.written:,} written, {self.rejected:,} rejected, lag {self.lag:,}"
+
+    def __repr__(self) -> str:
+        """Show all counts."""
+        counts = f"read={self.read}, written={self.written}, rejected={self.rejected}, lag={self.lag}"
+        wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
+        return f"JobStatus({counts}{wait})"
+
+
+class PipelineStatus(JobStatus):
+    """What a pipeline, a sink or a capture has done since it was started.
+
+    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
+    ``closed`` the end of its last closed window in milliseconds since 1970. As a tuple it has these five.
+
+    A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
+    These two include the rows that an earlier run has left waiting.
+
+    ``waits_for`` names the partition, the topic or the earlier pipeline that it waits for, and what ends the wait.
+
+    The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
+    """
+
+    used = 0
+    waiting = 0
+    wal_bytes: int | None = None
+
+    @property
+    def closed_at(self) -> datetime | None:
+        """The end of the last closed window, in UTC; `None` if there is none, or it is after the year 9999."""
+        if self.closed is not None:
+            with suppress(OverflowError):
+                return datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(milliseconds=self.closed)
+        return None
+
+    def _summary(self) -> str:
+        summary = super()._summary()
+        if self.waiting:
+            summary += f", {self.waiting:,} waiting in open windows"
+        if self.wal_bytes is not None:
+            summary += f" bytes, the slot holds {self.wal_bytes:,} bytes of WAL"
+        return summary
+
+    def __repr__(self) -> str:
+        """Show all counts."""
+        wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
+        wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
+        return f"{_Counts.__repr__(self)[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"

@@ -1,0 +1,93 @@
+"""What jobs ask about their topics."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+from strandline import errors
+from strandline._clock import monotonic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from strandline._strandline import Topic
+
+_T = TypeVar("_T")
+# The first offset and the one after the last, by partition.
+Ranges: TypeAlias = dict[int, tuple[int, int]]
+
+# The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
+OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
+# How often to look whether the markers of a transaction are written, in seconds.
+MARKERS = 0.002
+# The longest wait until a broker knows a new topic, in seconds.
+SPREADING = 10.0
+
+
+def exists(client: Any, topic: str) -> bool:
+    """Return whether a topic exists."""
+    try:
+        return bool(client.topic(topic).partitions)
+    except errors.UnknownTopicOrPartitionError:
+        return False
+
+
+def configs_of(client: Any, topic: str) -> dict[str, str]:
+    """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
+    try:
+        return {name: entry.value for name, entry in client.topic(topic).configs().items()}
+    except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError):
+        return {}
+
+
+def replicas_like(client: Any, inputs: Iterable[str]) -> int | None:
+    """Return the greatest number of replicas among these topics; `None` unless one of them is replicated."""
+    factor = 1
+    for topic in inputs:
+        with suppress(errors.UnknownTopicOrPartitionError):
+            factor = max(factor, client.topic(topic).replication_factor)
+    return factor if factor > 1 else None
+
+
+def once_known(ask: Callable[[], _T], pause: Callable[[float], object]) -> _T:
+    """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
+    deadline = monotonic() + SPREADING
+    while monotonic() < deadline:
+        with suppress(errors.UnknownTopicOrPartitionError):
+            return ask()
+        pause(0.05)
+    return ask()
+
+
+def ends(topic: Topic) -> dict[int, int]:
+    """Return the end of each partition, with the records of open transactions."""
+    ranges = topic.scan(columns=["offset"], isolation_level="read_uncommitted").ranges
+    return {partition: end for partition, (_, end) in ranges.items()}
+
+
+def await_markers(
+    topic: Topic, written: Mapping[int, int], pause: Callable[[float], object], deadline: float = math.inf
+) -> bool:
+    """Wait until no transaction is open before these offsets, and return whether that happened before the deadline.
+
+    A commit returns before its markers are written.
+    """
+    seconds = MARKERS
+    while monotonic() < deadline:
+        found = topic.scan(columns=["offset"]).ranges
+        if all(found[partition][1] >= end for partition, end in written.items()):
+            return True
+        pause(seconds)
+        seconds = min(2 * seconds, 0.1)
+    return False
+
+
+def lag_of(ranges: Ranges, positions: Mapping[int, int]) -> int:
+    """Return how many offsets of a log are after these positions. A partition without a position counts whole."""
+    lag = 0
+    for partition, (first, end) in ranges.items():
+        position = max(first, positions.get(partition, first))
+        lag += max(0, end - position)
+    return lag
