@@ -209,6 +209,31 @@ async fn a_silent_broker_is_tried_last() {
 }
 
 #[tokio::test]
+async fn a_connection_that_owes_an_abandoned_response_is_replaced_unless_its_order_matters() {
+    for is_ordered in [false, true] {
+        let broker = FakeBroker::new(1);
+        broker.on(|_: HeartbeatRequest, _| Answer::Silence);
+        let (connector, clock) = connector(&broker);
+        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+        let network = Network::new(connector, config);
+        let first = network.any().await.unwrap();
+        let request = HeartbeatRequest::default();
+        if is_ordered {
+            drop(first.start(&request, 4).unwrap());
+        }
+        let giving_up = async {
+            tokio::select! {
+                _ = first.call(&request) => panic!("the broker is silent"),
+                () = clock.sleep(Duration::from_secs(5)) => {}
+            }
+        };
+        while_time_passes(&clock, giving_up).await;
+        let second = network.any().await.unwrap();
+        assert_eq!(Arc::ptr_eq(&first, &second), is_ordered);
+    }
+}
+
+#[tokio::test]
 async fn a_missing_topic_is_looked_up_until_the_timeout() {
     let broker = FakeBroker::new(2);
     let (connector, clock) = connector(&broker);

@@ -8,6 +8,9 @@
 //! leader. Or it accepts a connection but does not answer. So a caller whose request timed out marks the broker as
 //! doubtful ([`Network::doubt`]). Requests that any broker can answer go to the other brokers first, until one of them
 //! has returned metadata.
+//!
+//! A connection that owes a response to a caller who has given up is replaced ([`Connection::is_stalled`]). After a cut link
+//! returns, a new connection works at once, while TCP resumes the old one up to two minutes later.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -32,6 +35,8 @@ use super::trouble::{EARLY, Troubles};
 
 /// How long [`Network::any`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);
+/// How long a connection may owe a response that nobody waits for, before it is replaced.
+const STALL: Duration = Duration::from_secs(2);
 /// The key type of transactional ids in FindCoordinator requests.
 const TRANSACTIONAL_ID: i8 = 1;
 
@@ -81,6 +86,8 @@ pub struct Network {
 #[derive(Debug, Default)]
 struct Slot {
     ready: RwLock<Option<Arc<Connection>>>,
+    /// Whether its requests may wait at the broker, so that a late response means nothing.
+    has_long_waits: bool,
     attempt: tokio::sync::Mutex<Attempt>,
 }
 
@@ -300,7 +307,9 @@ impl Network {
         advertised: Option<NodeId>,
     ) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let slot = self.slots.lock().entry(address.clone()).or_default().clone();
+            let has_long_waits = matches!(address.2, Purpose::Fetch | Purpose::Join);
+            let new_slot = || Arc::new(Slot { has_long_waits, ..Slot::default() });
+            let slot = self.slots.lock().entry(address.clone()).or_insert_with(new_slot).clone();
             if let Some(connection) = slot.open() {
                 return Ok(connection);
             }
@@ -589,6 +598,8 @@ impl Network {
 
 impl Slot {
     fn open(&self) -> Option<Arc<Connection>> {
-        self.ready.read().clone().filter(|connection| !connection.is_closed())
+        let connection = self.ready.read().clone().filter(|connection| !connection.is_closed())?;
+        let is_stalled = !self.has_long_waits && connection.is_stalled(STALL);
+        (!is_stalled).then_some(connection)
     }
 }

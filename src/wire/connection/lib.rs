@@ -79,7 +79,11 @@ struct Shared {
     close: Notify,
     /// Why it was closed.
     cause: Mutex<Option<ClientError>>,
+    /// The callers of the requests without a response, oldest first.
+    waiting: Waiting,
     in_flight: AtomicUsize,
+    /// Whether it has had requests that rely on their order: those of [`Connection::start`] and [`Connection::send`].
+    is_ordered: AtomicBool,
     /// Milliseconds on the monotonic clock.
     last_used: AtomicU64,
     /// Since when the next response is awaited, in milliseconds on the monotonic clock.
@@ -211,7 +215,9 @@ impl Connection {
             is_cut: AtomicBool::new(false),
             close: Notify::new(),
             cause: Mutex::new(None),
+            waiting: Waiting::default(),
             in_flight: AtomicUsize::new(0),
+            is_ordered: AtomicBool::new(false),
             last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
             awaited_since: AtomicU64::new(0),
             muted_until: AtomicU64::new(0),
@@ -285,6 +291,18 @@ impl Connection {
         !self.is_closed() && (self.shared.in_flight.load(Ordering::Acquire) == 0 || !is_late())
     }
 
+    /// Returns whether later requests are better sent on a new connection: the next response has been owed for as long as
+    /// `patience`, and its caller has given up, so that no timeout closes this one. That never holds while a quota delays the
+    /// response, or if requests rely on their order.
+    pub fn is_stalled(&self, patience: Duration) -> bool {
+        if self.shared.is_ordered.load(Ordering::Relaxed) || self.is_responsive(patience) {
+            return false;
+        }
+        let is_throttled = self.connector.clock.monotonic() < self.muted_until() + patience;
+        let is_abandoned = self.shared.waiting.lock().front().is_some_and(|(_, caller)| caller.is_closed());
+        is_abandoned && !is_throttled
+    }
+
     /// Closes the connection; callers that wait for a response get an error with `cause`.
     pub fn close(&self, cause: &str) {
         self.shared.fail(ClientError::disconnected(&self.shared.address, cause));
@@ -354,6 +372,7 @@ impl Connection {
     /// [`ClientError::Disconnected`], or an encoding error.
     pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
         let (sender, receiver) = oneshot::channel();
+        self.shared.is_ordered.store(true, Ordering::Relaxed);
         self.post(request, version, Awaited::Write(sender), false)?;
         Ok(Reply { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
@@ -364,6 +383,7 @@ impl Connection {
     /// [`ClientError::Disconnected`], or an encoding error.
     pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
         let (sender, receiver) = oneshot::channel();
+        self.shared.is_ordered.store(true, Ordering::Relaxed);
         self.post(request, version, Awaited::Response(sender), false)?;
         Ok(Reply { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
@@ -530,11 +550,11 @@ async fn run(
     connector: Connector,
     options: ConnectionOptions,
 ) {
-    let waiting = Waiting::default();
+    let _release = ReleaseCallers(&shared.waiting);
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
-        cause = read(reader, &shared, &waiting, &connector) => {
+        cause = read(reader, &shared, &connector) => {
             shared.is_cut.store(true, Ordering::Relaxed);
             match problem::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
@@ -542,7 +562,7 @@ async fn run(
                 None => closed(&cause.to_string()),
             }
         }
-        cause = write(writer, &shared, &waiting, queue, &connector) => {
+        cause = write(writer, &shared, queue, &connector) => {
             cause.map_or_else(|cause| closed(&cause.to_string()), |()| closed("it was closed"))
         }
         () = idle(&shared, &connector, options.max_idle) => closed("it was idle for connections.max.idle.ms"),
@@ -555,10 +575,18 @@ async fn run(
     // Dropping the senders in `waiting` and in the queue returns an error to every caller.
 }
 
+/// Drops the senders of the waiting callers when the task of a connection ends, also if its runtime cancels it.
+struct ReleaseCallers<'a>(&'a Waiting);
+
+impl Drop for ReleaseCallers<'_> {
+    fn drop(&mut self) {
+        self.0.lock().clear();
+    }
+}
+
 async fn write(
     mut writer: impl AsyncWriteExt + Unpin,
     shared: &Shared,
-    waiting: &Waiting,
     mut queue: mpsc::UnboundedReceiver<Outgoing>,
     connector: &Connector,
 ) -> io::Result<()> {
@@ -569,7 +597,7 @@ async fn write(
         }
         let written = match reply {
             Awaited::Response(reply) => {
-                waiting.lock().push_back((correlation, reply));
+                shared.waiting.lock().push_back((correlation, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
                     shared.await_response();
                 }

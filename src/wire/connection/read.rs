@@ -8,7 +8,7 @@ use strandline_common::buffer::BufferPool;
 use strandline_security::problem;
 use tokio::io::AsyncReadExt;
 
-use super::{Shared, Waiting};
+use super::Shared;
 use crate::Connector;
 
 /// The largest response that is read: far more than any request here asks for.
@@ -33,12 +33,7 @@ pub(super) fn is_other_server(error: &io::Error) -> bool {
 }
 
 /// Reads responses until an error occurs, and returns the error.
-pub(super) async fn read(
-    mut reader: impl AsyncReadExt + Unpin,
-    shared: &Shared,
-    waiting: &Waiting,
-    connector: &Connector,
-) -> io::Error {
+pub(super) async fn read(mut reader: impl AsyncReadExt + Unpin, shared: &Shared, connector: &Connector) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
     let pool = BufferPool::new(POOL);
     let mut is_first = true;
@@ -50,7 +45,7 @@ pub(super) async fn read(
         is_first = false;
         shared.touch(connector);
         shared.await_response();
-        let Some((expected, reply)) = waiting.lock().pop_front() else {
+        let Some((expected, reply)) = shared.waiting.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };
         shared.in_flight.fetch_sub(1, Ordering::Relaxed);
