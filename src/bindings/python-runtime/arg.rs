@@ -48,8 +48,8 @@ parameters! {
     throttle: size("throttle") -> i64;
 
     data_dir: data_dir("data_dir") -> PathBuf;
-    from_snapshot: path("from_snapshot") -> PathBuf;
-    path: path("path") -> PathBuf;
+    from_snapshot: local_path("from_snapshot") -> PathBuf;
+    path: local_path("path") -> PathBuf;
     stored_data_dir: stored_data_dir("data_dir") -> PathBuf;
 
     start: log_end("start") -> String;

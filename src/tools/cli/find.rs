@@ -55,7 +55,7 @@ pub(super) struct Find {
     #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
     format: Format,
     /// Read the data dir of a stopped broker instead of a cluster, without changing it
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     data_dir: Option<PathBuf>,
 }
 

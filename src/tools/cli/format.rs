@@ -47,7 +47,7 @@ pub(super) struct Format {
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<Secret>,
     /// Folder of the records (log.dirs)
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     data_dir: Option<PathBuf>,
     /// Id of the cluster, the same for all its nodes [default: a new one, which is printed]
     #[arg(short = 't', long, value_name = "ID")]

@@ -18,6 +18,7 @@ use super::{Failure, os};
 #[command(group(clap::ArgGroup::new("change").conflicts_with_all(["hosts", "nodes", "users", "target"])))]
 pub(super) struct Init {
     /// The folder to create, or to change
+    #[arg(value_parser = super::local_path())]
     folder: PathBuf,
     /// A host for each node; nodes on the same host get the next ports [default: three times localhost]
     #[arg(value_name = "HOST")]
@@ -32,7 +33,7 @@ pub(super) struct Init {
     #[arg(long = "user", value_name = "NAME")]
     users: Vec<String>,
     /// The folder that will have the nodes' folders on their hosts [default: the folder to create]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     target: Option<PathBuf>,
     /// How many days the certificates are valid
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]

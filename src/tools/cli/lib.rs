@@ -49,7 +49,9 @@ mod wrapped;
 
 use std::ffi::OsString;
 use std::fmt;
+use std::path::PathBuf;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
 pub use sql::{Engine, Query, Rows};
@@ -150,6 +152,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
 pub fn run_with(args: impl IntoIterator<Item = OsString>, engine: Option<Engine>) -> i32 {
     let args = args.into_iter().collect();
     os::with_large_stack(|| parse_and_run(args, engine))
+}
+
+/// Parses the path of a data dir or a snapshot, which must be no URL.
+fn local_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| strandline_config::rules::check_folder("it", &path).map(|()| path))
 }
 
 fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {

@@ -28,10 +28,10 @@ use strandline_common::datetime;
 )]
 pub(super) struct Restore {
     /// The snapshot: a folder, or a .tar.zst file
-    #[arg(value_name = "SNAPSHOT")]
+    #[arg(value_name = "SNAPSHOT", value_parser = super::local_path())]
     snapshot: PathBuf,
     /// The new data dir
-    #[arg(value_name = "DATA_DIR")]
+    #[arg(value_name = "DATA_DIR", value_parser = super::local_path())]
     data_dir: PathBuf,
     /// End each partition before its first record with this timestamp or a later one: a time like 2026-03-01T12:00:00Z,
     /// or a duration back from now (90s, 15m, 12h, 7d)
@@ -123,7 +123,7 @@ fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
 #[command(after_help = "Example: strandline verify orders.tar.zst")]
 pub(super) struct Verify {
     /// The snapshot: a folder, or a .tar.zst file
-    #[arg(value_name = "SNAPSHOT")]
+    #[arg(value_name = "SNAPSHOT", value_parser = super::local_path())]
     snapshot: PathBuf,
     /// The object store, for a snapshot of an earlier release that has records only there
     #[arg(long, value_name = "URL")]

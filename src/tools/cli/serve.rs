@@ -30,7 +30,7 @@ pub(super) struct Serve {
     #[arg(long, conflicts_with = "listen")]
     from_env: bool,
     /// Folder of the records (log.dirs) [default: strandline-data; with a command, a temporary folder]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     data_dir: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free one [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]

@@ -20,7 +20,7 @@ use super::output::counted;
 )]
 pub(super) struct Snapshot {
     /// A new folder, or a file whose name ends in .tar.zst; an older snapshot there is replaced
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = super::local_path())]
     path: PathBuf,
     #[command(flatten)]
     connect: Connect,

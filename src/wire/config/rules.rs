@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::path::Path;
 
 use super::error::ConfigError;
 use super::key::Scope;
@@ -80,6 +81,9 @@ fn broker_rules(values: &Values) -> Option<String> {
         ));
     }
     let dirs = data_dirs(values);
+    if let Some(sentence) = dirs.iter().find_map(|dir| check_folder("log.dirs", Path::new(dir)).err()) {
+        return Some(sentence);
+    }
     if dirs.len() != 1 {
         let dirs = dirs.join(",");
         return Some(format!("log.dirs is {dirs}: it must be one directory, because several are not supported yet"));
@@ -157,6 +161,25 @@ fn quorum_rules(values: &Values) -> Option<String> {
 /// Returns the data dirs: `log.dirs`, or `log.dir` if that is not set. A checked configuration has exactly one.
 pub fn data_dirs(values: &Values) -> Vec<String> {
     values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR))
+}
+
+/// Checks that the path of a data dir or a snapshot is no URL, which would become a local folder such as `s3:`. `name` is the
+/// argument that has the path.
+///
+/// # Errors
+/// A sentence with the scheme of the URL. The rest may contain a secret.
+pub fn check_folder(name: &str, path: &Path) -> Result<(), String> {
+    let text = path.to_string_lossy();
+    // Python's pathlib turns the two slashes into one. A single letter is a drive of Windows.
+    let is_scheme = |word: &str| word.len() > 1 && word.chars().all(|letter| letter.is_ascii_alphanumeric());
+    let shortened = text.split_once(":/").filter(|(word, _)| is_scheme(word));
+    match text.split_once("://").or(shortened) {
+        None => Ok(()),
+        Some((scheme, _)) => Err(format!(
+            "{name} is a URL ({scheme}://...): it must be a path on this machine. Only tiered storage and Iceberg tables \
+             can be in an object store (object.store.url)"
+        )),
+    }
 }
 
 /// Checks a value of `cordoned.log.dirs` against the data dirs in `values`. Only the broker itself can do that, because

@@ -24,6 +24,7 @@ import strandline as sl
 from strandline import _strandline, errors
 from strandline._arguments import convert
 from support import ROOT
+from support.backups import run
 
 PAIR = ("t", 0)
 # For each type of the stub: what its error says that it takes, and the usual spellings for a topic "t".
@@ -302,6 +303,41 @@ def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
 def test_an_address_is_not_a_folder(address: str) -> None:
     with pytest.raises(ValueError, match=r"data_dir is .* an address: .* write strandline\.connect\("):
         sl.Cluster(address)
+    assert list(Path.cwd().iterdir()) == []
+
+
+@pytest.mark.usefixtures("home")
+def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
+    url = "s3://shop/events"
+    calls: list[Callable[[], object]] = [
+        lambda: sl.Cluster(url),
+        lambda: sl.Cluster(Path(url), brokers=3),
+        lambda: sl.Cluster(log_dirs=url),
+        lambda: sl.Cluster(log_dir=url),
+        lambda: sl.Cluster(from_snapshot=url),
+        lambda: cluster.fork(url),
+        lambda: cluster.snapshot(url),
+    ]
+    for call in calls:
+        with pytest.raises(ValueError, match=r"is a URL \(s3://\.\.\.\): it must be a path"):
+            call()
+    commands = [
+        ["serve", "--data-dir", url],
+        ["serve", "--override", f"log.dirs={url}"],
+        ["format", "--data-dir", url],
+        ["format", "--override", f"log.dirs={url}"],
+        ["init", url],
+        ["init", "secure", "--target", url],
+        ["restore", "monday", url],
+        ["restore", url, "data"],
+        ["verify", url],
+        ["find", "tea", "--data-dir", url],
+        ["snapshot", url, "-b", cluster.bootstrap_servers],
+    ]
+    for command in commands:
+        done = run(*command, check=False)
+        assert done.returncode != 0
+        assert "is a URL (s3://...)" in done.stderr, command
     assert list(Path.cwd().iterdir()) == []
 
 

@@ -119,6 +119,13 @@ pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
     each(name, value, is_path(value)?, PATH, path)
 }
 
+/// Returns the path of a data dir or a snapshot, which must be no URL.
+pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    let path = path(name, value)?;
+    strandline_config::rules::check_folder(name, &path).map_err(PyValueError::new_err)?;
+    Ok(path)
+}
+
 /// Returns the folder in which brokers start. Text that is the address of a broker does not become a new folder.
 pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let folder = path(name, value)?;
@@ -129,7 +136,7 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
                  brokers, write strandline.connect('{text}'); for a folder of this name, write './{text}'"
             )))
         }
-        _ => Ok(folder),
+        _ => local_path(name, value),
     }
 }
 
