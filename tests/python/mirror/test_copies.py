@@ -2,7 +2,10 @@
 
 import shutil
 import struct
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -64,12 +67,28 @@ def test_topics_partitions_configs_and_the_log_start_follow(old: sl.Cluster, new
         old.admin().alter_configs(topic="orders", set={"retention.ms": 12_345_678})
         old.admin().delete_records({("orders", 0): 2})
         send(old, "later", "a")
-        # A diff reads records, so it fails if the mirror deletes them meanwhile.
-        until("the start follows", lambda: "orders" in new.topics() and ranges(new, "orders") == ([2, 0], [3, 0]))
         expected = [["config", "later", "retention.bytes"], ["config", "orders", "retention.bytes"]]
         until("all follows", lambda: new.diff(old).to_pandas()[["what", "topic", "name"]].values.tolist() == expected)
+        until("the start follows", lambda: ranges(new, "orders") == ([2, 0], [3, 0]))
     new.mirror(old).promote()
     assert new.topic("orders").configs()["retention.bytes"].value == str(10**9), "a promotion keeps what was overridden"
+
+
+@pytest.mark.parametrize("options", [{}, {"ignore": ["offset"]}, {"by": "key"}], ids=["offsets", "order", "keys"])
+def test_a_diff_compares_what_is_left_if_records_are_deleted_while_it_reads(
+    old: sl.Cluster, new: sl.Cluster, options: dict[str, Any]
+) -> None:
+    now = datetime.now(UTC)
+    send(old, "orders", "abc", timestamp=now)
+    send(new, "orders", "xbz", timestamp=now)
+    old.admin().delete_records({("orders", 0): 1})
+    held = new.brokers[0].hold_requests("Fetch", times=1)
+    with ThreadPoolExecutor() as pool:
+        differences = pool.submit(new.diff, old, **options)
+        held.wait(60)
+        new.admin().delete_records({("orders", 0): 1})
+        held.end()
+    assert differences.result().to_pandas()[["offset", "here", "there"]].values.tolist() == [[2, "z", "c"]]
 
 
 def test_start_applies_to_the_topics_that_a_run_creates(old: sl.Cluster, new: sl.Cluster) -> None:

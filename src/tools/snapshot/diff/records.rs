@@ -12,9 +12,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use strandline_admin::Admin;
 use strandline_common::ids::Offset;
-use strandline_scan::ScanReader;
 use strandline_scan::source::PartitionRange;
-use strandline_scan::{Binary, FetchSource, Scan, ScanOptions, Shape};
+use strandline_scan::{Binary, FetchSource, Scan, ScanError, ScanOptions, ScanReader, Shape};
 
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
@@ -28,12 +27,46 @@ pub(super) fn compare(
     options: &DiffOptions,
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
-    let (ours, theirs) = (scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?);
-    for offsets in unshared(bounds(&ours), bounds(&theirs), shared) {
-        let range = [PartitionRange { partition, start: offsets.start, end: offsets.end }];
-        compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
+    let is_by_offset = !options.ignores("offset");
+    let scans = || Ok([scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?]);
+    despite_deletions(scans, is_by_offset, found, |[ours, theirs], found| {
+        for offsets in unshared(bounds(ours), bounds(theirs), shared) {
+            let range = [PartitionRange { partition, start: offsets.start, end: offsets.end }];
+            compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
+        }
+        Ok(())
+    })
+}
+
+/// Calls `compare` with the scans of both clusters, and again with their remaining records whenever some were deleted before
+/// they were read. The ends stay, so the attempts are finite. With `is_by_offset` the scans are of one partition, and both
+/// continue at the later start.
+fn despite_deletions(
+    new_scans: impl Fn() -> Result<[Scan; 2], DiffError>,
+    is_by_offset: bool,
+    found: &mut Vec<Difference>,
+    compare: impl Fn(&[Scan; 2], &mut Vec<Difference>) -> Result<(), DiffError>,
+) -> Result<(), DiffError> {
+    let known = found.len();
+    let mut scans = new_scans()?;
+    loop {
+        match compare(&scans, found) {
+            Err(DiffError::Scan(ScanError::Gone { .. })) => found.truncate(known),
+            compared => return compared,
+        }
+        let remaining = new_scans()?;
+        let later_start = remaining.iter().map(|scan| bounds(scan).start).max().unwrap_or(0);
+        for (scan, remaining) in scans.iter_mut().zip(&remaining) {
+            let mut ranges = remaining.ranges().to_vec();
+            for range in &mut ranges {
+                range.end = Offset::MAX;
+                if is_by_offset {
+                    range.start = later_start;
+                }
+            }
+            *scan = scan.within(&ranges);
+        }
     }
-    Ok(())
 }
 
 /// Adds the records of a topic that differ to `found`, up to the limit. The records of each key are matched in their order.
@@ -44,7 +77,18 @@ pub(super) fn compare_by_key(
     options: &DiffOptions,
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
-    let (mut ours, mut theirs) = (Rows::of(&scan(here, topic, None)?)?, Rows::of(&scan(there, topic, None)?)?);
+    let scans = || Ok([scan(here, topic, None)?, scan(there, topic, None)?]);
+    despite_deletions(scans, false, found, |[ours, theirs], found| {
+        compare_keys(Rows::of(ours)?, Rows::of(theirs)?, options, found)
+    })
+}
+
+fn compare_keys(
+    mut ours: Rows,
+    mut theirs: Rows,
+    options: &DiffOptions,
+    found: &mut Vec<Difference>,
+) -> Result<(), DiffError> {
     let mut by_key: HashMap<Option<Vec<u8>>, VecDeque<Record>> = HashMap::new();
     while let Some(record) = theirs.next()? {
         by_key.entry(record.key.clone()).or_default().push_back(record);
