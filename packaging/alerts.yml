@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. Name this file in `rule_files`, and call the job that scrapes the nodes `strandline`.
+# Call the job that scrapes mirrors `strandline-mirror`.
 groups:
   - name: strandline
     rules:
@@ -93,3 +94,26 @@ groups:
           severity: warning
         annotations:
           summary: "an Iceberg table gets no records: the log of the broker says why"
+  - name: strandline-mirror
+    rules:
+      - alert: MirrorIsDown
+        expr: up{job="strandline-mirror"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the mirror at {{ $labels.instance }} does not run"
+      - alert: MirrorIsBehind
+        expr: time() - strandline_mirror_last_round_timestamp_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the copy falls behind: a cluster is unreachable, or a transaction stays open"
+      - alert: MirrorTopicIsNotCopied
+        expr: strandline_mirror_lag{state=~"failed|stopping"}
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "topic {{ $labels.topic }} is not copied: strandline mirror status says why"

@@ -549,7 +549,7 @@ class _Connected:
         source : Client, Cluster or str
             Any Kafka cluster, or its address. It is only read.
         **options
-            `topics`, `start`, `config`, `groups` and `schemas`: see `Mirror`.
+            `topics`, `start`, `config`, `groups`, `schemas` and `acls`: see `Mirror`.
 
         Returns
         -------
@@ -5293,6 +5293,7 @@ class NativeBatch:
     def __len__(self) -> int: ...
 
 _MirrorCounts = tuple[dict[str, tuple[str, int, str | None]], int]
+_MirrorDetails = tuple[dict[str, list[int]], dict[str, bool], list[str]]
 
 @final
 class NativeMirror:
@@ -5303,7 +5304,7 @@ class NativeMirror:
         topics: list[str] | None,
         start: object,
         config: dict[str, Any] | None,
-        parts: tuple[bool, bool],
+        parts: tuple[bool, bool, bool],
     ) -> Self: ...
     def begin(self, is_once: bool) -> None:
         """Create the topics, and copy in the background."""
@@ -5311,10 +5312,10 @@ class NativeMirror:
         """Return the counts of the run, and whether they are its last ones."""
     def end(self) -> None:
         """End the run, and raise its error."""
-    def status(self) -> _MirrorCounts:
-        """Return the counts that both clusters report."""
-    def promote(self, timeout: float) -> list[str]:
-        """Promote the topics, and return their names."""
+    def status(self) -> tuple[_MirrorCounts, _MirrorDetails]:
+        """Return the counts and the details that both clusters report."""
+    def promote(self, timeout: float) -> tuple[list[str], list[str]]:
+        """Promote the topics, and return their names and what is not copied."""
     @staticmethod
     def failover(target: object, topics: list[str] | None) -> list[str]:
         """Make mirror topics writable, and return their names."""

@@ -11,6 +11,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import time
 from contextlib import ExitStack
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Mirror", "MirrorError", "MirrorStatus"]
 
+_LOG = logging.getLogger("strandline")
 # How often a run reads the counts of the copy, in seconds.
 _TICK = 0.05
 
@@ -40,22 +42,29 @@ class MirrorStatus(PipelineStatus):
     """How far a mirror is.
 
     ``lag`` is the number of offsets that the copies lack, up to the source's high watermarks. ``read`` and ``written``
-    count the records that this run has copied.
+    count the records that this run has copied. Only `Mirror.status` fills ``failovers``, ``groups`` and ``left_out``.
     """
 
     __module__ = "strandline"
 
     topics: dict[str, str]
-    """The state of each topic: "pending" (not created yet), "mirroring", "stopped" (writable) or "failed"."""
+    """Each topic's state: "pending" (not created yet), "mirroring", "stopping", "stopped" (writable) or "failed"."""
     lags: dict[str, int]
     """The lag of each topic."""
     failures: dict[str, str]
     """Why each failed topic cannot be copied."""
+    failovers: dict[str, list[int]]
+    """The end offset of each partition at the failover, for the topics that had one. The copy lacks later records."""
+    groups: dict[str, bool]
+    """The groups of the source, each with whether the target has it."""
+    left_out: list[str]
+    """What is not copied, such as users or a config, each with the reason."""
 
     def __repr__(self) -> str:
         """Show the lag, and the state of each topic."""
-        failures = f", failures={self.failures}" if self.failures else ""
-        return f"MirrorStatus(lag={self.lag}, written={self.written}, topics={self.topics}{failures})"
+        details = {"failures": self.failures, "failovers": self.failovers, "left_out": self.left_out}
+        shown = "".join(f", {name}={value}" for name, value in details.items() if value)
+        return f"MirrorStatus(lag={self.lag}, written={self.written}, topics={self.topics}{shown})"
 
 
 def _handle(cluster: Any) -> Any:
@@ -68,6 +77,9 @@ def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> Mirr
     status.topics = {name: state for name, (state, _, _) in topics.items()}
     status.lags = {name: lag for name, (_, lag, _) in topics.items()}
     status.failures = {name: failure for name, (_, _, failure) in topics.items() if failure}
+    status.failovers = {}
+    status.groups = {}
+    status.left_out = []
     return status
 
 
@@ -85,7 +97,10 @@ class _Runner(BaseRunner[MirrorStatus]):
         self._native.begin(self.until is not None)
 
     def saved_status(self) -> MirrorStatus:
-        return _status(*self._mirror._native().status())
+        counts, details = self._mirror._native().status()
+        status = _status(*counts)
+        status.failovers, status.groups, status.left_out = details
+        return status
 
     def attempt(self) -> None:
         try:
@@ -128,6 +143,8 @@ class Mirror(BaseJob[MirrorStatus]):
         Whether the offsets of groups are copied.
     schemas : bool, default True
         Whether the topic `_schemas` is copied, so that the registry here has the same ids.
+    acls : bool, default False
+        Whether all ACLs and quotas are copied.
     """
 
     __module__ = "strandline"
@@ -143,6 +160,7 @@ class Mirror(BaseJob[MirrorStatus]):
         config: Mapping[str, Any] | None = None,
         groups: bool = True,
         schemas: bool = True,
+        acls: bool = False,
     ) -> None:
         """Describe it; sends no request yet."""
         if not (isinstance(source, str) or hasattr(source, "_source")):
@@ -150,7 +168,11 @@ class Mirror(BaseJob[MirrorStatus]):
         self._target, self._source = client, source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
-        self._options: tuple[Any, Any, tuple[bool, bool]] = start, config and dict(config), (groups, schemas)
+        self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
+            start,
+            config and dict(config),
+            (groups, schemas, acls),
+        )
 
     @property
     def name(self) -> str:
@@ -186,7 +208,8 @@ class Mirror(BaseJob[MirrorStatus]):
         Raises
         ------
         MirrorError
-            If a cluster cannot be reached at the beginning; with `until`, also if a topic has failed.
+            If a cluster cannot be reached at the beginning, or the target has all topics from elsewhere; with `until`,
+            also if a topic has failed.
         """
         return super().run(until)
 
@@ -196,6 +219,8 @@ class Mirror(BaseJob[MirrorStatus]):
 
     def promote(self, timeout: Duration = 30.0) -> list[str]:
         """Copy the rest, make the topics writable, and return their names. Stop the clients of the source first.
+
+        It logs a warning for each thing that is not copied, such as users.
 
         Parameters
         ----------
@@ -208,10 +233,16 @@ class Mirror(BaseJob[MirrorStatus]):
             If a topic has failed, is still written, has an open transaction or is behind: then all stay read-only. Or
             if the source got records during the promotion: then all are writable, and it names the offsets.
         """
-        return self._native().promote(convert.duration("timeout", timeout))
+        topics, left_out = self._native().promote(convert.duration("timeout", timeout))
+        for sentence in left_out:
+            _LOG.warning("not copied: %s", sentence)
+        return topics
 
     def failover(self) -> list[str]:
-        """Make the topics writable as they are, and return their names. It never contacts the source."""
+        """Make the topics writable as they are, and return their names. It never contacts the source.
+
+        It records the end of each partition, which `status` returns as `failovers`.
+        """
         return NativeMirror.failover(_handle(self._target), self._topics)
 
     def __repr__(self) -> str:

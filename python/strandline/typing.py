@@ -224,6 +224,7 @@ class MirrorOptions(TypedDict, total=False):
     config: Settings | None
     groups: bool
     schemas: bool
+    acls: bool
 
 
 __all__ = [

@@ -180,6 +180,9 @@ impl Publisher {
             self.topics_removed(touched.removed, known).await;
         }
         self.metadata.read(|image| touched.topics.iter().for_each(|id| know(image, *id, known)));
+        if !touched.configs.is_empty() && !touched.partitions.is_empty() {
+            self.configure_mirror_topics().await;
+        }
         self.publish_partitions(touched.partitions).await;
         for (kind, name) in touched.configs {
             if let Some(kind) = ResourceType::from_code(kind) {
@@ -212,10 +215,27 @@ impl Publisher {
             (gone, all.collect())
         });
         self.topics_removed(gone, known).await;
+        self.configure_mirror_topics().await;
         self.publish_partitions(partitions).await;
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
+    }
+
+    /// Applies the configs of the topics that have stopped mirroring. A replica must have them before it becomes the leader,
+    /// or a mirror could append after the end that a failover has read from the last leader.
+    async fn configure_mirror_topics(&self) {
+        let has_left = |image: &Image, name: &str| {
+            let state = image.topic_config(name, topic::MIRROR_STATE.name());
+            state.is_some_and(|state| state != strandline_config::mirror::MIRRORING)
+        };
+        let mut open = self.partitions.replicas.all_open();
+        self.metadata.read(|image| open.retain(|partition| has_left(image, &partition.id().topic)));
+        open.retain(|partition| partition.mirror_refusal().is_some());
+        let topics: BTreeSet<&str> = open.iter().map(|partition| partition.id().topic.as_str()).collect();
+        for name in topics {
+            self.configs_changed(ResourceType::Topic, name).await;
+        }
     }
 
     /// Applies the image's state of these partitions to the replicas.

@@ -54,8 +54,10 @@ pub struct LogConfig {
     pub file_delete_delay_ms: i64,
     /// `remote.storage.enable`: closed segments are copied to the object store. `None`: they are not.
     pub tiered: Option<Tiering>,
-    /// The cluster id in `mirror.source`, while `mirror.state` is `mirroring`: only a mirror may append.
+    /// The cluster id in `mirror.source`, until `mirror.state` is `stopped`: only a mirror may append.
     pub mirror_of: Option<String>,
+    /// Whether `mirror.state` is `stopping`: not even a mirror may append.
+    pub is_mirror_stopping: bool,
     /// `producer.id.expiration.ms` (a broker key): how long the state of an inactive producer is kept.
     pub producer_id_expiration_ms: i64,
 }
@@ -106,6 +108,7 @@ impl Default for LogConfig {
             file_delete_delay_ms: 60_000,
             tiered: None,
             mirror_of: None,
+            is_mirror_stopping: false,
             producer_id_expiration_ms: DAY_MS,
         }
     }

@@ -38,6 +38,12 @@ pub enum WriteError {
         /// The source's leader epoch of the last batch; -1 if it is not known.
         source_epoch: LeaderEpoch,
     },
+    /// A mirror appends to a topic that is in a failover.
+    #[error("the topic is in a failover")]
+    Stopping {
+        /// The final end of the copy; -1 until all in-sync replicas have it.
+        end: Offset,
+    },
     /// The disk of this broker, or of a replica that acks=all needs, has no room.
     #[error("the disk of {0} is full: delete topics, or enlarge it")]
     DiskFull(String),
@@ -54,6 +60,7 @@ impl WriteError {
             WriteError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
             WriteError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
             WriteError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
+            WriteError::Stopping { .. } => return ErrorCode::OFFSET_NOT_AVAILABLE,
             WriteError::DiskFull(_) => return ErrorCode::KAFKA_STORAGE_ERROR,
             WriteError::Log(error) => error,
         };

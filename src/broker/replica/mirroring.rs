@@ -41,7 +41,8 @@ impl Partition {
     /// replicas have it.
     ///
     /// # Errors
-    /// [`WriteError::OtherEnd`], [`WriteError::Mirror`] for an ordinary topic, and the errors of any append with `acks=all`.
+    /// [`WriteError::OtherEnd`], [`WriteError::Stopping`], [`WriteError::Mirror`] for an ordinary topic, and the errors of any
+    /// append with `acks=all`.
     pub fn append_mirrored(
         &self,
         records: &Bytes,
@@ -57,6 +58,11 @@ impl Partition {
             return Err(WriteError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
         }
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
+        if log.config().is_mirror_stopping {
+            // Another leader may lack the records after the high watermark.
+            let is_final = leadership.high_watermark() >= end;
+            return Err(WriteError::Stopping { end: if is_final { end } else { -1 } });
+        }
         if end != expected_end {
             let last = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
             let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());

@@ -1,5 +1,6 @@
 //! `strandline mirror run | status | promote | failover`: a live copy of another cluster.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,8 +13,9 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_client::Connector;
 use strandline_common::datetime;
+use strandline_common::ids::Offset;
 use strandline_config::Scope;
-use strandline_mirror::{MirrorError, Options, Run, Start, State, Status, failover};
+use strandline_mirror::{MirrorError, Options, Run, Start, Status, Summary, failover};
 use strandline_network::Network;
 use strandline_scan::scan::Position;
 
@@ -54,7 +56,7 @@ enum Action {
         #[arg(long, value_name = "PORT")]
         metrics: Option<String>,
     },
-    /// Show the state and the lag of each topic; exits with 1 if one has failed
+    /// Show the state, the lag and the failover offsets of each topic, and what is not copied; exits with 1 if one has failed
     Status {
         #[command(flatten)]
         source: Source,
@@ -88,6 +90,9 @@ struct Source {
     /// Do not copy the topic _schemas
     #[arg(long)]
     no_schemas: bool,
+    /// Copy all ACLs and quotas too
+    #[arg(long)]
+    acls: bool,
 }
 
 impl Mirror {
@@ -96,8 +101,14 @@ impl Mirror {
             let target = network(&self.connect, &connector)?;
             let mirror = |source: &Source, start, config| -> Result<_, Failure> {
                 let connect = Connect::to(&source.source, "--source-config", source.source_config.clone());
-                let (has_groups, has_schemas) = (!source.no_groups, !source.no_schemas);
-                let options = Options { topics: self.topics.clone(), start, config, has_groups, has_schemas };
+                let options = Options {
+                    topics: self.topics.clone(),
+                    start,
+                    config,
+                    has_groups: !source.no_groups,
+                    has_schemas: !source.no_schemas,
+                    has_acls: source.acls,
+                };
                 Ok(strandline_mirror::Mirror::new(network(&connect, &connector)?, target.clone(), options))
             };
             match &self.action {
@@ -114,12 +125,18 @@ impl Mirror {
                     let status =
                         mirror(source, Start::Earliest, Default::default())?.status().await.map_err(failure)?;
                     show(&status, *json)?;
+                    summarize(&states(&status), &status.summary);
                     status.check().map_err(failure)
                 }
                 Action::Promote { source, timeout } => {
-                    writable(mirror(source, Start::Earliest, Default::default())?.promote(*timeout).await)
+                    let mirror = mirror(source, Start::Earliest, Default::default())?;
+                    let promoted = mirror.promote(*timeout).await.map_err(failure)?;
+                    writable(&promoted.topics)?;
+                    let topics = counted(promoted.topics.len() as u64, "topic", "topics");
+                    summarize(&format!("promoted {topics}"), &promoted.summary);
+                    Ok(())
                 }
-                Action::Failover => writable(failover(target.clone(), self.topics.as_deref()).await),
+                Action::Failover => writable(&failover(target.clone(), self.topics.as_deref()).await.map_err(failure)?),
             }
         })
     }
@@ -162,8 +179,7 @@ async fn copy(
         let page = Router::new().route("/metrics", get(async move || metrics_of(&run)));
         tokio::spawn(strandline_console::http::serve(listener, connector.clock.clone(), page, std::future::pending()));
     }
-    let copied =
-        run.status().topics.values().filter(|(state, _)| matches!(state, State::Mirroring | State::Pending)).count();
+    let copied = run.status().topics.values().filter(|(state, _)| state.is_copied()).count();
     eprintln!("strandline: mirroring {}", counted(copied as u64, "topic", "topics"));
     run.run(is_once).await.map_err(failure)?;
     eprintln!("strandline: copied {}", counted(run.status().copied, "record", "records"));
@@ -186,18 +202,51 @@ fn metrics_of(run: &Run) -> String {
 }
 
 fn show(status: &Status, json: bool) -> Result<(), Failure> {
-    let mut table = Table::new(&["topic", "state", "lag"]);
+    let has_failovers = !status.failovers.is_empty();
+    let columns = ["topic", "state", "lag", "failover"];
+    let mut table = Table::new(if has_failovers { &columns } else { &columns[..3] });
     for (topic, (state, lag)) in &status.topics {
-        let lag = matches!(state, State::Mirroring | State::Pending).then_some(lag);
-        table.row([json!(topic), json!(state.name()), json!(lag)]);
+        let mut row = vec![json!(topic), json!(state.name()), json!(state.is_copied().then_some(lag))];
+        if has_failovers {
+            let ends = status.failovers.get(topic);
+            row.push(if json { json!(ends) } else { json!(ends.map(|ends| as_start(ends))) });
+        }
+        table.row(row);
     }
     let mut output = Output::stdout();
     table.write(&mut output, json)?;
     output.flush()
 }
 
-fn writable(topics: Result<Vec<String>, MirrorError>) -> Result<(), Failure> {
-    let (topics, mut output) = (topics.map_err(failure)?, Output::stdout());
+/// Returns an offset of each partition in the form that `--start` of `scan` takes.
+fn as_start(offsets: &[Offset]) -> String {
+    let each: Vec<String> = offsets.iter().enumerate().map(|(index, offset)| format!("{index}:{offset}")).collect();
+    each.join(",")
+}
+
+/// Returns the number of topics in each state, for a sentence.
+fn states(status: &Status) -> String {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for (state, _) in status.topics.values() {
+        *counts.entry(state.name()).or_default() += 1;
+    }
+    let each: Vec<String> =
+        counts.iter().map(|(state, count)| format!("{} {state}", counted(*count, "topic", "topics"))).collect();
+    if each.is_empty() { "no topics".to_owned() } else { each.join(", ") }
+}
+
+/// Prints what the target has and what it lacks. This goes to stderr, because programs read the rows on stdout.
+fn summarize(topics: &str, summary: &Summary) {
+    let here = summary.groups.values().filter(|is_here| **is_here).count();
+    let groups = counted(summary.groups.len() as u64, "group", "groups");
+    eprintln!("strandline: {topics}; the target has {here} of {groups}");
+    for sentence in &summary.left_out {
+        eprintln!("strandline: not copied: {sentence}");
+    }
+}
+
+fn writable(topics: &[String]) -> Result<(), Failure> {
+    let mut output = Output::stdout();
     if topics.is_empty() {
         eprintln!("strandline: no topic was mirroring");
     }

@@ -17,10 +17,10 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
-use super::SCHEMAS;
 use super::lane::{Append, Lane, Leader};
 use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
 use super::run::{Progress, Run};
+use super::{CALL, SCHEMAS};
 
 /// How long a fetch waits for records; and while other partitions of its leader will soon be ready for a fetch.
 const MAX_WAIT: Duration = Duration::from_millis(500);
@@ -163,8 +163,13 @@ impl Run {
     async fn refresh(&self, side: Side) {
         let topics: BTreeSet<Arc<str>> = self.progress.lock().lanes.keys().map(|id| id.topic.as_str().into()).collect();
         let admin = if side == Side::Source { &self.mirror.source } else { &self.mirror.target };
-        // The network logs an outage, and the lanes ask again.
-        let _ = admin.network().refresh(MetadataScope::Topics(&Vec::from_iter(topics)), false).await;
+        let topics = Vec::from_iter(topics);
+        tokio::select! {
+            // The network logs an outage, and the lanes ask again.
+            _ = admin.network().refresh(MetadataScope::Topics(&topics), false) => {}
+            // Other requests for metadata wait for this one.
+            () = self.mirror.clock().sleep(CALL) => {}
+        }
         self.mirror.clock().sleep(2 * TICK).await;
     }
 

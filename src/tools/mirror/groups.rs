@@ -12,12 +12,13 @@ use std::time::Duration;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
-use strandline_network::offsets::{CommittedOffset, LATEST};
+use strandline_network::offsets::{self, CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
 
+use super::configs::{self, Edits};
 use super::run::{POLL, Run};
-use super::topics::{Configs, set_configs};
-use super::{Mirror, MirrorError, State};
+use super::{CALL, Mirror, MirrorError, State};
 
 /// How long a round waits before it names the partition that holds it up.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -64,6 +65,21 @@ fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offset
 }
 
 impl Mirror {
+    /// Returns a sentence if the source may have groups that it hides. A broker lists only those that the user may describe.
+    pub(super) async fn hidden_groups(&self) -> Option<String> {
+        // Only a permission for all groups covers this name. Any broker checks that before it looks for the group.
+        let request = DescribeGroupsRequest { groups: vec!["*".into()], ..Default::default() };
+        let source = self.source.network();
+        let sentence = match offsets::retrying(source, CALL, || source.call_any(&request)).await {
+            Ok(response) if response.groups.iter().any(|it| it.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
+                "any groups that the source hides from its user, who lacks Describe on all groups".to_owned()
+            }
+            Ok(_) => return None,
+            Err(error) => format!("any groups that the source hides, which could not be checked: {error}"),
+        };
+        Some(sentence)
+    }
+
     /// Returns the partitions in which a group is further in the target than in the source.
     pub(super) async fn further_here(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
         let here = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
@@ -80,6 +96,8 @@ impl Run {
     /// Runs one round. `before` has the groups of the last round, and gets those of this one.
     pub(super) async fn round(&self, before: &mut Groups) -> Result<(), MirrorError> {
         let began = self.mirror.clock().now();
+        self.mirror.copy_access(&mut *self.access.lock().await).await?;
+        self.progress.lock().refused_groups.clear();
         let mut groups = if self.mirror.options.has_groups { self.read_groups().await? } else { Groups::new() };
         // A topic or a partition that was created before the groups were read may have their results.
         self.survey().await?;
@@ -89,7 +107,7 @@ impl Run {
         self.survey().await?;
         let states = self.status().topics;
         let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(it, _)| *it == state);
-        if marks.keys().any(|id| has_state(id, State::Stopped)) {
+        if marks.keys().any(|id| has_state(id, State::Stopping) || has_state(id, State::Stopped)) {
             return Ok(());
         }
         self.save_synced(&marks, began).await?;
@@ -118,6 +136,7 @@ impl Run {
             _ => format!("the {side} refuses it: {error}"),
         };
         self.warn_once(format!("group {group:?} is not copied: {reason}"));
+        self.progress.lock().refused_groups.insert(group.to_owned(), reason);
     }
 
     async fn read_groups(&self) -> Result<Groups, MirrorError> {
@@ -167,8 +186,7 @@ impl Run {
         marks: &'a HashMap<TopicPartition, Offset>,
     ) -> Option<(&'a TopicPartition, Option<Offset>)> {
         let (states, progress) = (self.status().topics, self.progress.lock());
-        let is_copied =
-            |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring | State::Pending, _)));
+        let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|(state, _)| state.is_copied());
         let behind =
             marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| match progress.lanes.get(id) {
                 None => Some((id, None)),
@@ -182,16 +200,16 @@ impl Run {
 
     /// Saves when compacted topics were in sync, if the saved time is older than a tenth of `delete.retention.ms`.
     async fn save_synced(&self, marks: &HashMap<TopicPartition, Offset>, time: Timestamp) -> Result<(), MirrorError> {
-        let due: BTreeMap<String, Configs> = {
+        let due: BTreeMap<String, Edits> = {
             let (states, progress) = (self.status().topics, self.progress.lock());
             let lanes = progress.lanes.iter().filter(|(id, lane)| {
                 let is_old = lane.spec.tombstones_ms.is_some_and(|kept| time - lane.spec.synced > kept / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
-            let synced = Configs::from([(key::MIRROR_SYNCED_MS.name().to_owned(), time.to_string())]);
+            let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);
             lanes.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
         };
-        for (topic, error) in set_configs(&self.mirror.target, &due).await? {
+        for (topic, error) in configs::alter(&self.mirror.target, &due).await? {
             self.warn_once(format!("could not save when topic {topic:?} was in sync: {error}"));
         }
         Ok(())

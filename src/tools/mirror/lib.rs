@@ -13,19 +13,28 @@
 //! | `lane` | the state of one partition, without I/O |
 //! | `copier` | sends the requests of all partitions, one for each leader at a time |
 //! | `requests` | those requests |
-//! | `topics` | finds and creates the topics, and makes their partitions and configs follow |
+//! | `topics` | finds and creates the topics, and makes their partitions follow |
+//! | `configs` | which configs of a topic its copy gets |
+//! | `access` | copies ACLs and quotas |
 //! | `groups` | copies the offsets of groups, in rounds |
 //! | `run` | a run, and its status |
-//! | `promote` | makes the topics writable |
+//! | `summary` | what the target has besides records, and what it lacks |
+//! | `promote`, `failover` | make the topics writable, with and without the source |
+//! | `writable` | what those two share |
 
+mod access;
+mod configs;
 mod copier;
+mod failover;
 mod groups;
 mod lane;
 mod plain;
 mod promote;
 mod requests;
 mod run;
+mod summary;
 mod topics;
+mod writable;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,8 +46,10 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_connection::ClientError;
 use strandline_network::Network;
 
-pub use promote::failover;
+pub use failover::failover;
+pub use promote::Promoted;
 pub use run::Run;
+pub use summary::Summary;
 
 /// The topic of the schema registry.
 const SCHEMAS: &str = "_schemas";
@@ -70,6 +81,8 @@ pub struct Options {
     pub has_groups: bool,
     /// Whether `_schemas` is copied.
     pub has_schemas: bool,
+    /// Whether ACLs and quotas are copied.
+    pub has_acls: bool,
 }
 
 impl Options {
@@ -89,6 +102,8 @@ pub enum State {
     Pending,
     /// It is a read-only copy.
     Mirroring,
+    /// A failover has begun, and has not ended.
+    Stopping,
     /// It was promoted or failed over.
     Stopped,
     /// It cannot be copied, for this reason.
@@ -101,9 +116,15 @@ impl State {
         match self {
             State::Pending => "pending",
             State::Mirroring => "mirroring",
+            State::Stopping => "stopping",
             State::Stopped => "stopped",
             State::Failed(_) => "failed",
         }
+    }
+
+    /// Returns whether the topic is copied, or is about to be.
+    pub fn is_copied(&self) -> bool {
+        matches!(self, State::Pending | State::Mirroring)
     }
 
     /// Returns why the topic has failed.
@@ -121,6 +142,10 @@ pub struct Status {
     pub copied: u64,
     /// When this run last completed a round; 0 if it has not. It stays behind while a cluster cannot be reached.
     pub last_round: Timestamp,
+    /// The end of each partition at the failover, for the topics that had one. Only [`Mirror::status`] has them.
+    pub failovers: BTreeMap<String, Vec<Offset>>,
+    /// What the target has besides records. Only [`Mirror::status`] has it.
+    pub summary: Summary,
 }
 
 impl Status {

@@ -1,28 +1,19 @@
-//! Makes mirror topics writable: by a promotion, which first copies everything, or by a failover, which never asks the source.
+//! Makes mirror topics writable after everything is copied.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_admin::Admin;
-use strandline_common::ids::{NodeId, Offset, TopicPartition};
-use strandline_config::mirror::{MIRRORING, STOPPED};
-use strandline_config::topic as key;
-use strandline_connection::ClientError;
-use strandline_network::offsets::{self, LATEST};
-use strandline_network::{MetadataScope, Network};
-use strandline_protocol::ErrorCode;
-use strandline_protocol::acl::AclFilter;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::LATEST;
 
 use super::groups::Groups;
-use super::lane::Append;
-use super::requests::{self, Ticket};
 use super::run::Run;
-use super::topics::{Changes, Configs, Copies, partitions_of, set_configs};
-use super::{CALL, Mirror, MirrorError, SCHEMAS, State};
+use super::topics::{Cause, Changes, Copies};
+use super::writable::{self, fail_with};
+use super::{Mirror, MirrorError, SCHEMAS, State, Summary};
 
 /// How long the source's ends must not have moved before a promotion.
 const QUIET: Duration = Duration::from_secs(2);
@@ -31,94 +22,26 @@ const LOOK: Duration = Duration::from_millis(100);
 
 type Ends = HashMap<TopicPartition, Offset>;
 
-/// Makes the mirror topics of a cluster writable as they are: these, or all. Returns their names.
-///
-/// # Errors
-/// A named topic is no mirror topic, in which case nothing is changed; or a request to the cluster fails.
-pub fn failover(target: Arc<Network>, topics: Option<&[String]>) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
-    Box::pin(async move {
-        target.any().await.map_err(MirrorError::Target)?;
-        let target = Admin::with_network(target, CALL);
-        let copies = Copies::read(&target, |_| true, std::iter::empty()).await?;
-        let known: BTreeSet<&String> = copies.in_state(MIRRORING).chain(copies.in_state(STOPPED)).collect();
-        let unknown = topics.into_iter().flatten().filter(|name| !known.contains(name)).map(|name| {
-            let sentence = match copies.configs.get(name) {
-                Some(Err(error)) => format!("the target: {error}"),
-                _ => format!("topic {name:?} is not a mirror topic here"),
-            };
-            (name.clone(), sentence)
-        });
-        fail_with(unknown.collect())?;
-        let chosen = topics.map_or_else(|| copies.in_state(MIRRORING).cloned().collect(), <[String]>::to_vec);
-        stop(&target, chosen, topics.is_some_and(|topics| topics.iter().any(|name| name == SCHEMAS))).await
-    })
-}
-
-fn fail_with(topics: BTreeMap<String, String>) -> Result<(), MirrorError> {
-    if topics.is_empty() { Ok(()) } else { Err(MirrorError::Topics(topics)) }
-}
-
-/// Stops mirror topics, and waits until each of their leaders accepts writes. Returns their names. `_schemas` is stopped if it
-/// was named, or with the last other topic.
-async fn stop(target: &Admin, mut topics: Vec<String>, names_schemas: bool) -> Result<Vec<String>, MirrorError> {
-    let copies = Copies::read(target, |_| true, std::iter::empty()).await?;
-    topics.retain(|name| name != SCHEMAS);
-    let left: Vec<&String> = copies.in_state(MIRRORING).filter(|name| !topics.contains(name)).collect();
-    if left.iter().any(|name| *name == SCHEMAS) && (names_schemas || left.len() == 1) {
-        topics.push(SCHEMAS.to_owned());
-    }
-    topics.sort();
-    let stopped = Configs::from([(key::MIRROR_STATE.name().to_owned(), STOPPED.to_owned())]);
-    let changes = topics.iter().map(|name| (name.clone(), stopped.clone())).collect();
-    let errors = set_configs(target, &changes).await?;
-    fail_with(errors.into_iter().map(|(name, error)| (name, format!("the target: {error}"))).collect())?;
-    let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
-    let writable = offsets::retrying(target.network(), 3 * CALL, || check_writable(target.network(), &names)).await;
-    writable.map_err(MirrorError::Target)?;
-    Ok(topics)
-}
-
-/// Fails with a retriable error unless each leader of these topics refuses the appends of a mirror.
-async fn check_writable(target: &Network, topics: &[Arc<str>]) -> Result<(), ClientError> {
-    let view = target.refresh(MetadataScope::Topics(topics), false).await?;
-    let waiting = |id: &TopicPartition| {
-        let sentence = "it is stopped, but has no leader that accepts writes yet";
-        ClientError::with_message(ErrorCode::LEADER_NOT_AVAILABLE, id.to_string(), Some(sentence))
-    };
-    let mut by_leader: BTreeMap<NodeId, Vec<Ticket>> = BTreeMap::new();
-    for topic in topics.iter().filter_map(|name| view.topics.get(name)) {
-        for id in partitions_of(&topic.name, topic.partitions.len() as i32) {
-            let (leader, leader_epoch) = view.leader(&id.topic, id.partition).ok_or_else(|| waiting(&id))?;
-            let ticket = Ticket { id: Arc::new(id), topic_id: topic.id, generation: 0, leader_epoch, offset: -1 };
-            by_leader.entry(leader).or_default().push(ticket);
-        }
-    }
-    for (leader, tickets) in by_leader {
-        let question = Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 };
-        let answers = requests::append(target, leader, &tickets, vec![question; tickets.len()]).await?;
-        for (ticket, answer) in tickets.iter().zip(answers) {
-            match answer.map(|answer| answer.error_code) {
-                Some(ErrorCode::POLICY_VIOLATION) => {}
-                Some(code @ ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
-                    return Err(ClientError::kafka(code, format!("{} is stopped, but cannot be checked", ticket.id)));
-                }
-                _ => return Err(waiting(&ticket.id)),
-            }
-        }
-    }
-    Ok(())
+/// The result of a promotion.
+#[derive(Debug, Clone)]
+pub struct Promoted {
+    /// The topics that it has made writable.
+    pub topics: Vec<String>,
+    /// What the target has besides records.
+    pub summary: Summary,
 }
 
 impl Mirror {
-    /// Copies all records and the offsets of groups, and then makes the topics writable. Returns their names.
+    /// Copies all records and the offsets of groups, and then makes the topics writable. A topic that the source has
+    /// deleted stays read-only, and the summary names it.
     ///
     /// # Errors
     /// A topic has failed, or the source's ends have not been the copy's for two seconds within `timeout`: then no topic is
     /// stopped. Or the source got records during the promotion: then all are stopped.
-    pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
+    pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<Promoted, MirrorError>> {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
-            let run = self.begin_with(Changes::Partitions).await?;
+            let run = self.begin_with(Changes::KeepingOverrides).await?;
             let (mut groups, problems) = (Groups::new(), Mutex::new(Ok(())));
             let ends = tokio::select! {
                 never = run.copy(false) => match never {},
@@ -133,7 +56,10 @@ impl Mirror {
             self.warn_of_clients(&groups).await;
             let topics: BTreeSet<String> = ends.keys().map(|id| id.topic.clone()).collect();
             let names_schemas = self.options.topics.iter().flatten().any(|name| name == SCHEMAS);
-            let promoted = stop(&self.target, Vec::from_iter(topics), names_schemas).await?;
+            let copies = Copies::read(&self.target, |_| true).await?;
+            let promoted = writable::with_schemas(&copies, topics, names_schemas, &run.failed_by(Cause::Deleted));
+            writable::stop(&self.target, &promoted).await?;
+            writable::until_writable(&self.target, &promoted).await?;
             let ids: Vec<_> = ends.keys().filter(|id| promoted.contains(&id.topic)).cloned().collect();
             let later = self.source_offsets(&ids, LATEST, false).await.map_err(|error| {
                 MirrorError::Clusters(format!(
@@ -148,11 +74,19 @@ impl Mirror {
                 let offsets = format!(" offsets {copied} to {} of partition {}.", end - 1, id.partition);
                 late.entry(id.topic.clone()).or_insert_with(first).push_str(&offsets);
             }
-            fail_with(late).map(|()| promoted)
+            fail_with(late)?;
+            // This takes a few requests, for which the clients need not wait. No survey has run since the topics were stopped.
+            let mut summary = run.summary().await;
+            for name in run.failed_by(Cause::Deleted) {
+                summary.left_out.push(format!(
+                    "the promotion of topic {name:?}, which was deleted on the source: delete it here, or fail it over"
+                ));
+            }
+            Ok(Promoted { topics: promoted, summary })
         })
     }
 
-    /// Warns of groups that a move may disturb, and of ACLs that the target lacks.
+    /// Warns of groups that a move may disturb.
     async fn warn_of_clients(&self, groups: &Groups) {
         for (id, group) in groups {
             if group.is_active {
@@ -161,18 +95,6 @@ impl Mirror {
             if let Some(partition) = self.further_here(id, group).await.first() {
                 tracing::warn!("group {id:?} is further here than on the source in {partition}, and stays there");
             }
-        }
-        let acls = async |cluster: &Admin| cluster.describe_acls(&AclFilter::default()).await;
-        let lacks_acls = match acls(&self.target).await {
-            Ok(found) => found.is_empty(),
-            Err(error) => error.code() == Some(ErrorCode::SECURITY_DISABLED),
-        };
-        let has_acls = async || match acls(&self.source).await {
-            Ok(found) => !found.is_empty(),
-            Err(error) => error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
-        };
-        if lacks_acls && has_acls().await {
-            tracing::warn!("the source has ACLs, and the target has none: ACLs, users and quotas are not copied");
         }
     }
 }
@@ -190,7 +112,7 @@ impl Run {
         let (mut known, mut moved, began) = (Ends::new(), BTreeMap::new(), clock.monotonic());
         let mut has_round = false;
         loop {
-            self.status().check()?;
+            self.check_failures()?;
             let (ends, now) = (self.mirror.source_offsets(&self.partitions(), LATEST, false).await, clock.monotonic());
             let found = ends.and_then(|ends| {
                 let changed = ends.iter().filter(|(id, end)| !known.is_empty() && known.get(*id) != Some(*end));
@@ -216,6 +138,17 @@ impl Run {
         }
     }
 
+    /// Fails if a topic has failed. One that the source has deleted counts only if it was named, or if there is no other topic.
+    fn check_failures(&self) -> Result<(), MirrorError> {
+        let mut status = self.status();
+        let has_others = status.topics.iter().any(|(name, (state, _))| name != SCHEMAS && state.is_copied());
+        if has_others && self.mirror.options.topics.is_none() {
+            let deleted = self.failed_by(Cause::Deleted);
+            status.topics.retain(|name, _| !deleted.contains(name));
+        }
+        status.check()
+    }
+
     /// Returns why topics cannot be promoted yet. `moved` has those whose ends have moved lately.
     fn in_the_way(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
         let (states, progress) = (self.status().topics, self.progress.lock());
@@ -237,6 +170,7 @@ impl Run {
                 }
                 (_, Some(count)) => format!("is {count} offsets behind"),
                 _ if *state == State::Pending => "is not created here yet".to_owned(),
+                _ if *state == State::Stopping => "is in a failover that has not ended: run it again".to_owned(),
                 _ => continue,
             };
             problems.insert(name.clone(), format!("topic {name:?} {problem}"));

@@ -1,8 +1,9 @@
 //! A run of a mirror: the copier, the survey of the topics and the rounds of the groups, side by side.
 //!
-//! A run fails only in its first survey. Later it waits out any outage of either cluster, and a topic that fails stops no other.
+//! After its first survey, a run waits out any outage of either cluster, and a topic that fails stops no other. It fails if it
+//! has nothing to copy because the target has the topics from elsewhere.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_config::mirror::STOPPED;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
+use super::access::Access;
 use super::groups::Groups;
 use super::lane::Lane;
-use super::topics::{Changes, Surveyed, partitions_of};
-use super::{Mirror, MirrorError, State, Status};
+use super::topics::{Cause, Changes, Surveyed, partitions_of};
+use super::{Mirror, MirrorError, SCHEMAS, State, Status};
 
 /// The pauses between two surveys, and between two rounds.
 const SURVEY: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ const STATUS: Duration = Duration::from_secs(30);
 /// What the parts of a run share.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    topics: BTreeMap<String, Surveyed>,
+    pub(super) topics: BTreeMap<String, Surveyed>,
     pub(super) lanes: BTreeMap<Arc<TopicPartition>, Lane>,
     /// The starts that the user chose for partitions without a lane yet.
     starts: HashMap<TopicPartition, Offset>,
@@ -42,6 +43,8 @@ pub(super) struct Progress {
     /// Whether a request has failed since the copier last refreshed the metadata of that cluster.
     pub(super) doubts_source: bool,
     pub(super) doubts_target: bool,
+    /// The groups that the last round could not copy, each with the reason.
+    pub(super) refused_groups: BTreeMap<String, String>,
     warnings: HashSet<String>,
 }
 
@@ -82,21 +85,40 @@ pub struct Run {
     pub(super) progress: Mutex<Progress>,
     /// Held during a survey, so that an older one cannot replace the result of a newer one.
     surveying: tokio::sync::Mutex<()>,
+    /// The source's ACLs and quotas when they were last copied.
+    pub(super) access: tokio::sync::Mutex<Access>,
 }
 
 impl Mirror {
     /// Connects to both clusters, and creates the topics that the target lacks. No record is copied yet.
     ///
     /// # Errors
-    /// A cluster cannot be reached, or the target has no mirror topics.
+    /// A cluster cannot be reached, or the target has no mirror topics; the ACLs cannot be copied; or the target has all
+    /// topics from elsewhere.
     pub fn begin(self: &Arc<Self>) -> BoxFuture<'_, Result<Run, MirrorError>> {
-        Box::pin(self.begin_with(Changes::All))
+        Box::pin(async move {
+            let run = self.begin_with(Changes::All).await?;
+            run.check_taken()?;
+            if self.options.has_groups
+                && let Some(sentence) = self.hidden_groups().await
+            {
+                run.warn_once(format!("not copied: {sentence}"));
+            }
+            Ok(run)
+        })
     }
 
     pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
         self.target.network().any().await.map_err(MirrorError::Target)?;
         self.source.network().any().await.map_err(MirrorError::Source)?;
-        let run = Run { mirror: self.clone(), changes, progress: Mutex::default(), surveying: Default::default() };
+        let mut access = Access::default();
+        if changes > Changes::None {
+            // No record is here before the ACLs that protect it.
+            self.copy_access(&mut access).await?;
+        }
+        let access = tokio::sync::Mutex::new(access);
+        let run =
+            Run { mirror: self.clone(), changes, progress: Mutex::default(), surveying: Default::default(), access };
         let (topics, created) = self.survey(&self.copies().await?, changes).await?;
         let starts = self.starts(&created).await?;
         run.progress.lock().starts = starts;
@@ -149,6 +171,10 @@ impl Mirror {
                     .entry(id.topic.clone())
                     .and_modify(|(_, lag)| *lag += end - starts.get(&id).unwrap_or(&0));
             }
+            for (name, topic) in &run.progress.lock().topics {
+                status.failovers.extend(topic.failover.clone().map(|ends| (name.clone(), ends)));
+            }
+            status.summary = run.summary().await;
             Ok(status)
         })
     }
@@ -168,13 +194,34 @@ impl Run {
                 }
             }
         }
-        Status { topics, copied: progress.copied, last_round: progress.last_round }
+        Status { topics, copied: progress.copied, last_round: progress.last_round, ..Status::default() }
+    }
+
+    /// Returns the topics that have failed for this cause.
+    pub(super) fn failed_by(&self, cause: Cause) -> BTreeSet<String> {
+        let progress = self.progress.lock();
+        let failed = progress.topics.iter().filter(|(_, topic)| topic.cause == Some(cause));
+        failed.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Fails if nothing is copied but schemas, and the target has a topic of the source from elsewhere.
+    fn check_taken(&self) -> Result<(), MirrorError> {
+        let status = self.status();
+        let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
+        if is_idle && !self.failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
+    }
+
+    /// Returns whether all topics are writable, but for those that the source has deleted.
+    fn has_ended(&self) -> bool {
+        let topics = &self.progress.lock().topics;
+        let is_stopped = |topic: &Surveyed| topic.state == State::Stopped;
+        topics.values().any(is_stopped) && topics.values().all(|it| is_stopped(it) || it.cause == Some(Cause::Deleted))
     }
 
     /// Copies until all topics are stopped. With `is_once` it ends after one complete round.
     ///
     /// # Errors
-    /// With `is_once`, the topics that have failed.
+    /// The topics that have failed: with `is_once`, or if the target has all topics from elsewhere.
     pub fn run(&self, is_once: bool) -> BoxFuture<'_, Result<(), MirrorError>> {
         Box::pin(async move {
             let rounds = async {
@@ -186,13 +233,15 @@ impl Run {
                             self.progress.lock().last_round = self.mirror.clock().now();
                             self.mirror.clock().sleep(ROUND).await;
                         }
+                        // A cluster refuses the ACLs, and a further attempt would not change that.
+                        Err(error @ MirrorError::Clusters(_)) if is_once => return Err(error),
                         Err(error) => self.wait_after(&error).await,
                     }
                 }
             };
             tokio::select! {
                 never = self.copy(false) => match never {},
-                () = self.survey_until_stopped() => Ok(()),
+                ended = self.survey_until_stopped() => ended.and_then(|()| if is_once { self.status().check() } else { Ok(()) }),
                 checked = rounds => checked,
             }
         })
@@ -203,12 +252,13 @@ impl Run {
         self.mirror.clock().sleep(SURVEY / 4).await;
     }
 
-    async fn survey_until_stopped(&self) {
+    async fn survey_until_stopped(&self) -> Result<(), MirrorError> {
         loop {
-            let topics = self.status().topics;
-            if !topics.is_empty() && topics.values().all(|(state, _)| *state == State::Stopped) {
-                return;
+            if self.has_ended() {
+                return Ok(());
             }
+            self.check_taken()?;
+            let topics = self.status().topics;
             topics.values().filter_map(|(state, _)| state.failure()).for_each(|it| self.warn_once(it.to_owned()));
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY / 10 } else { SURVEY }).await;
@@ -220,7 +270,8 @@ impl Run {
 
     /// Surveys the topics for as long as it is awaited.
     pub(super) async fn keep_surveying(&self) -> Infallible {
-        self.survey_until_stopped().await;
+        // Its caller finds the failures in the status.
+        let _ = self.survey_until_stopped().await;
         std::future::pending().await
     }
 
@@ -233,8 +284,10 @@ impl Run {
                 // This needs no answer from the source, which may be lost.
                 let mut progress = self.progress.lock();
                 let mut topics = progress.topics.clone();
-                for name in copies.in_state(STOPPED) {
-                    topics.entry(name.clone()).and_modify(|topic| *topic = State::Stopped.into());
+                for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::Taken)) {
+                    if let Some(state) = copies.ended(name) {
+                        *topic = state.into();
+                    }
                 }
                 progress.follow(topics);
             }

@@ -8,25 +8,26 @@ use std::sync::Arc;
 use strandline_admin::Admin;
 use strandline_admin::topics::NewTopic;
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
-use strandline_config::mirror::{FOLLOWED, MIRRORING, STOPPED};
+use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
 use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
 use strandline_network::MetadataScope;
 use strandline_network::metadata::{ClusterView, TopicView};
 use strandline_network::offsets::{self, LATEST};
-use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline_protocol::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use strandline_protocol::{ErrorCode, Str};
+use strandline_protocol::ErrorCode;
 
+use super::configs::{self, Configs, Edits, LeftOut, Plan};
 use super::lane::{COPY_AGAIN, LaneSpec};
 use super::{CALL, Mirror, MirrorError, SCHEMAS, Start, State};
 
-/// Kafka's number for a topic among the resources with configs.
-const TOPIC: i8 = 2;
-
-pub(super) type Configs = BTreeMap<String, String>;
+/// A kind of failure that changes what a run or a promotion does with the other topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The target has a topic of this name from elsewhere.
+    Taken,
+    /// The source has deleted the topic, so there is nothing to wait for.
+    Deleted,
+}
 
 /// A topic that a survey has found.
 #[derive(Debug, Clone)]
@@ -36,11 +37,16 @@ pub(super) struct Surveyed {
     pub(super) partitions: i32,
     /// What its lanes need, while it is mirroring.
     pub(super) spec: Option<LaneSpec>,
+    pub(super) cause: Option<Cause>,
+    /// The configs of the source's topic that the copy lacks.
+    pub(super) left_out: Vec<LeftOut>,
+    /// The end of each partition at the copy's failover.
+    pub(super) failover: Option<Vec<Offset>>,
 }
 
 impl From<State> for Surveyed {
     fn from(state: State) -> Surveyed {
-        Surveyed { state, partitions: 0, spec: None }
+        Surveyed { state, partitions: 0, spec: None, cause: None, left_out: Vec::new(), failover: None }
     }
 }
 
@@ -48,8 +54,8 @@ impl From<State> for Surveyed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Changes {
     None,
-    /// It creates topics and partitions. It leaves configs alone, which a run with other options may have overridden.
-    Partitions,
+    /// All but the configs that a run with other options may have overridden.
+    KeepingOverrides,
     All,
 }
 
@@ -60,83 +66,42 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) async fn read(
-        target: &Admin,
-        is_selected: impl Fn(&str) -> bool,
-        more_keys: impl Iterator<Item = &str>,
-    ) -> Result<Copies, MirrorError> {
-        let own = [key::MIRROR_SOURCE.name(), key::MIRROR_STATE.name(), key::MIRROR_SYNCED_MS.name()];
-        let keys: Vec<Str> = FOLLOWED.into_iter().chain(own).map(Str::from).chain(more_keys.map(Str::from)).collect();
+    pub(super) async fn read(target: &Admin, is_selected: impl Fn(&str) -> bool) -> Result<Copies, MirrorError> {
         let view = view_of(target).await.map_err(MirrorError::Target)?;
         let topics = view.topics.values().filter(|topic| !topic.internal && is_selected(&topic.name));
         let names = topics.map(|topic| topic.name.to_string()).collect();
-        let mut configs = describe(target, names, keys).await.map_err(MirrorError::Target)?;
+        let mut configs = configs::describe(target, names).await.map_err(MirrorError::Target)?;
         configs.retain(|_, configs| !configs.as_ref().is_err_and(ClientError::is_missing_topic));
         Ok(Copies { view, configs })
     }
 
-    /// Returns the topics whose `mirror.state` is `state`.
-    pub(super) fn in_state(&self, state: &str) -> impl Iterator<Item = &String> {
-        let has_state = move |configs: &Configs| configs.get(key::MIRROR_STATE.name()).is_some_and(|it| it == state);
-        self.configs.iter().filter(move |(_, configs)| configs.as_ref().is_ok_and(has_state)).map(|(name, _)| name)
+    /// Returns the configs of a topic, if they could be read.
+    pub(super) fn of(&self, topic: &str) -> Option<&Configs> {
+        self.configs.get(topic)?.as_ref().ok()
+    }
+
+    /// Returns the `mirror.state` of a topic.
+    pub(super) fn state(&self, topic: &str) -> Option<&str> {
+        self.of(topic)?.state()
+    }
+
+    /// Returns the topics that refuse producers.
+    pub(super) fn read_only(&self) -> impl Iterator<Item = &String> {
+        self.configs.keys().filter(|name| matches!(self.state(name), Some(MIRRORING | STOPPING)))
+    }
+
+    /// Returns the state of a topic that takes no more records from a mirror.
+    pub(super) fn ended(&self, topic: &str) -> Option<State> {
+        match self.state(topic)? {
+            STOPPING => Some(State::Stopping),
+            STOPPED => Some(State::Stopped),
+            _ => None,
+        }
     }
 }
 
 async fn view_of(cluster: &Admin) -> ClientResult<Arc<ClusterView>> {
     offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataScope::All, false)).await
-}
-
-/// Returns the effective values of some configs of topics, by one request.
-async fn describe(
-    cluster: &Admin,
-    topics: Vec<String>,
-    keys: Vec<Str>,
-) -> ClientResult<BTreeMap<String, ClientResult<Configs>>> {
-    let resource = |name: &String| DescribeConfigsResource {
-        resource_type: TOPIC,
-        resource_name: name.into(),
-        configuration_keys: Some(keys.clone()),
-    };
-    let request = DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
-    let response = offsets::retrying(cluster.network(), CALL, || cluster.network().call_any(&request)).await?;
-    let each = response.results.into_iter().map(|result| {
-        let values = result.configs.iter().filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
-        let configs = outcome(result.error_code, &result.resource_name, result.error_message.as_deref());
-        (result.resource_name.to_string(), configs.map(|()| values.collect()))
-    });
-    Ok(each.collect())
-}
-
-/// Sets configs of topics by one request, and returns the errors by topic.
-pub(super) async fn set_configs(
-    target: &Admin,
-    changes: &BTreeMap<String, Configs>,
-) -> Result<BTreeMap<String, ClientError>, MirrorError> {
-    if changes.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    let set = |(name, value): (&String, &String)| AlterableConfig {
-        name: name.into(),
-        config_operation: 0,
-        value: Some(value.into()),
-    };
-    let resource = |(name, configs): (&String, &Configs)| AlterConfigsResource {
-        resource_type: TOPIC,
-        resource_name: name.into(),
-        configs: configs.iter().map(set).collect(),
-    };
-    let request =
-        IncrementalAlterConfigsRequest { resources: changes.iter().map(resource).collect(), validate_only: false };
-    let response = offsets::retrying(target.network(), CALL, || target.network().call_any(&request)).await;
-    let errors = response.map_err(MirrorError::Target)?.responses.into_iter().filter_map(|answer| {
-        let error = outcome(answer.error_code, &answer.resource_name, answer.error_message.as_deref()).err()?;
-        Some((answer.resource_name.to_string(), error))
-    });
-    Ok(errors.collect())
-}
-
-fn outcome(code: ErrorCode, topic: &str, message: Option<&str>) -> ClientResult<()> {
-    if code.is_none() { Ok(()) } else { Err(ClientError::with_message(code, format!("topic {topic:?}"), message)) }
 }
 
 /// Returns the state of a topic after a request for it has failed. `operation` is the permission that the request needs.
@@ -152,27 +117,42 @@ fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> Sta
     }
 }
 
-/// Returns why a topic of the target is not the copy of the source's topic with this id.
-fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<String> {
-    let problem = match copy.get(key::MIRROR_SOURCE.name()).and_then(|source| source.rsplit_once('/')) {
+/// Returns the failure of a topic of the target that is not the copy of the source's topic with this id.
+fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
+    let failed = |sentence, cause| Some(Surveyed { cause, ..State::Failed(sentence).into() });
+    let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
         None if name == SCHEMAS => {
-            return Some(format!(
+            let sentence = format!(
                 "topic {name:?} exists here and is not a mirror topic, so the ids in the copied records would mean other \
                  schemas: {COPY_AGAIN}, or leave it out with --no-schemas"
-            ));
+            );
+            return failed(sentence, Some(Cause::Taken));
         }
-        None => "exists here and is not a mirror topic".to_owned(),
+        None => ("exists here and is not a mirror topic".to_owned(), Some(Cause::Taken)),
         Some((of, _)) if of != cluster_id => {
-            format!("is a mirror of cluster {of}, but the source is cluster {cluster_id}")
+            (format!("is a mirror of cluster {of}, but the source is cluster {cluster_id}"), Some(Cause::Taken))
         }
-        Some(_) if topic_id.is_none() => "was deleted on the source".to_owned(),
+        Some(_) if topic_id.is_none() => ("was deleted on the source".to_owned(), Some(Cause::Deleted)),
         // A source before Kafka 2.8 has no topic ids, and may get them by an upgrade.
         Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|it| it.to_string() == id) => {
             return None;
         }
-        Some(_) => "was created again on the source".to_owned(),
+        Some(_) if copy.state() != Some(MIRRORING) => {
+            ("is writable here, and was created again on the source".to_owned(), Some(Cause::Taken))
+        }
+        Some(_) => ("was created again on the source".to_owned(), None),
     };
-    Some(format!("topic {name:?} {problem}: {COPY_AGAIN}"))
+    failed(format!("topic {name:?} {problem}: {COPY_AGAIN}"), cause)
+}
+
+/// Returns the survey of a copy that is stopping or stopped. It fails if the source has another topic of its name, whose
+/// records would be left out.
+fn ended(name: &str, state: State, copy: &Configs, source: &ClusterView) -> Surveyed {
+    let cluster_id = source.cluster_id.as_deref().unwrap_or_default();
+    let failure = source.topics.get(name).and_then(|topic| mismatch(name, copy, cluster_id, Some(topic.id)));
+    let history = copy.source().zip(copy.failovers());
+    let failover = history.and_then(|(source, failovers)| mirror::failover_ends(source, failovers));
+    Surveyed { failover, ..failure.unwrap_or_else(|| state.into()) }
 }
 
 /// What a survey has found that the target lacks.
@@ -180,13 +160,12 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
 struct Lacking {
     topics: Vec<NewTopic>,
     partitions: Vec<(String, i32)>,
-    configs: BTreeMap<String, Configs>,
+    configs: BTreeMap<String, Edits>,
 }
 
 impl Mirror {
     pub(super) async fn copies(&self) -> Result<Copies, MirrorError> {
-        let overridden = self.options.config.keys().map(String::as_str);
-        Copies::read(&self.target, |name| self.options.selects(name), overridden).await
+        Copies::read(&self.target, |name| self.options.selects(name)).await
     }
 
     /// Compares the topics of the source with their copies, and makes the allowed changes. A topic that it creates or
@@ -201,24 +180,24 @@ impl Mirror {
         if view.cluster_id == copies.view.cluster_id {
             return Err(MirrorError::Clusters(format!("the source and the target are both cluster {cluster_id}")));
         }
-        let stopped: BTreeSet<&String> = copies.in_state(STOPPED).collect();
-        let is_ours = |configs: &Configs| {
-            let source = configs.get(key::MIRROR_SOURCE.name()).and_then(|source| source.rsplit_once('/'));
-            source.is_some_and(|(of, _)| of == cluster_id)
-        };
+        let is_ours =
+            |configs: &Configs| configs.source().is_some_and(|source| mirror::cluster_of(source) == cluster_id);
         let theirs = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
         let ours = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
         let mut names: BTreeSet<String> = theirs.map(|topic| topic.name.to_string()).collect();
         names.extend(ours.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
         // Asked by name, the source also says whether its user may not see a topic.
-        let asked = names.iter().filter(|name| !stopped.contains(name)).cloned().collect();
-        let keys = FOLLOWED.map(Str::from).to_vec();
-        let mut originals = describe(&self.source, asked, keys).await.map_err(MirrorError::Source)?;
+        let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
+        let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
         let (mut found, mut lacking) = (BTreeMap::new(), Lacking::default());
         for name in names {
+            if let Some((state, copy)) = copies.ended(&name).zip(copies.of(&name)) {
+                let surveyed = ended(&name, state, copy, &view);
+                found.insert(name, surveyed);
+                continue;
+            }
             let topic = view.topics.get(name.as_str());
             let surveyed = match (originals.remove(&name), copies.configs.get(&name)) {
-                _ if stopped.contains(&name) => State::Stopped.into(),
                 (_, Some(Err(error))) => refused("target", "DescribeConfigs", &name, error).into(),
                 (Some(Err(error)), _) if topic.is_some() || !error.is_missing_topic() => {
                     refused("source", "Read and DescribeConfigs", &name, &error).into()
@@ -227,7 +206,7 @@ impl Mirror {
                     let original = original.and_then(Result::ok);
                     let copy = copies.view.topics.get(name.as_str()).zip(copy.and_then(|copy| copy.as_ref().ok()));
                     match topic.is_some() == original.is_some() {
-                        true => self.compare(&name, cluster_id, topic.zip(original), copy, &mut lacking),
+                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut lacking),
                         // The topic was created between the two requests.
                         false => State::Pending.into(),
                     }
@@ -236,7 +215,7 @@ impl Mirror {
             found.insert(name, surveyed);
         }
         // Once both registries give out ids, an id of the source may mean another schema here.
-        if self.options.has_schemas && stopped.iter().any(|name| *name == SCHEMAS) {
+        if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut lacking.topics) {
                 let sentence = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable here, so the ids in its records may mean other \
@@ -245,9 +224,6 @@ impl Mirror {
                 );
                 found.insert(topic.name, State::Failed(sentence).into());
             }
-        }
-        if changes < Changes::All {
-            lacking.configs.clear();
         }
         let created = if changes > Changes::None { self.supply(lacking, &mut found).await? } else { Vec::new() };
         Ok((found, created))
@@ -259,44 +235,46 @@ impl Mirror {
         cluster_id: &str,
         original: Option<(&Arc<TopicView>, Configs)>,
         copy: Option<(&Arc<TopicView>, &Configs)>,
+        changes: Changes,
         lacking: &mut Lacking,
     ) -> Surveyed {
         let topic_id = original.as_ref().map(|(topic, _)| topic.id);
-        if let Some(problem) = copy.and_then(|(_, configs)| mismatch(name, configs, cluster_id, topic_id)) {
-            return State::Failed(problem).into();
+        if let Some(failed) = copy.and_then(|(_, configs)| mismatch(name, configs, cluster_id, topic_id)) {
+            return failed;
         }
-        let Some((topic, mut configs)) = original else {
+        let Some((topic, configs)) = original else {
             return State::Failed(format!("topic {name:?} does not exist on the source")).into();
         };
-        let number = |configs: &Configs, name: &str| configs.get(name).and_then(|value| value.parse::<i64>().ok());
-        let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
-        let tombstones_ms = number(&configs, key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
-        if name != SCHEMAS {
-            configs.extend(self.options.config.clone());
-        }
+        let (no_configs, no_overrides) = (Configs::default(), BTreeMap::new());
+        let both = (&configs, copy.map_or(&no_configs, |(_, have)| have));
+        let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
+        let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
+        plan.inherit(both, &topic.id.to_string());
+        let Plan { mut edits, left_out } = plan;
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        let pending = Surveyed { state: State::Pending, partitions, spec: None };
+        let pending = Surveyed { partitions, left_out, ..State::Pending.into() };
         let Some((copy, have)) = copy else {
-            let own = [
-                (key::MIRROR_SOURCE.name(), format!("{cluster_id}/{}", topic.id)),
-                (key::MIRROR_STATE.name(), MIRRORING.to_owned()),
-                (key::MIRROR_SYNCED_MS.name(), self.clock().now().to_string()),
-            ];
-            configs.extend(own.map(|(name, value)| (name.to_owned(), value)));
+            edits.extend(configs::setting([
+                (key::MIRROR_SOURCE.name(), &format!("{cluster_id}/{}", topic.id)),
+                (key::MIRROR_STATE.name(), MIRRORING),
+                (key::MIRROR_SYNCED_MS.name(), &self.clock().now().to_string()),
+            ]));
+            let configs = edits.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
             lacking.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
             return pending;
         };
-        configs.retain(|name, value| have.get(name) != Some(value));
-        if !configs.is_empty() {
-            lacking.configs.insert(name.to_owned(), configs);
+        if !edits.is_empty() {
+            lacking.configs.insert(name.to_owned(), edits);
         }
         if copy.partitions.len() < topic.partitions.len() {
             lacking.partitions.push((name.to_owned(), partitions));
             return pending;
         }
-        let synced = number(have, key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
+        let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
+        let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
+        let synced = have.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
         let spec = LaneSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
-        Surveyed { state: State::Mirroring, partitions, spec: Some(spec) }
+        Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
     /// Creates and changes what the target lacks, notes its refusals, and returns the topics that were created.
@@ -308,13 +286,17 @@ impl Mirror {
         let (mut refusals, mut created) = (Vec::new(), Vec::new());
         // One request may create only 10,000 partitions.
         for topics in lacking.topics.chunks(20) {
-            for (name, result) in self.target.create_topics(topics, false).await.map_err(MirrorError::Target)? {
+            for (name, mut result) in self.create(topics).await? {
+                let is_refused = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
+                if let Some(topic) = topics.iter().find(|topic| is_refused && topic.name == name) {
+                    self.check_support(&name).await?;
+                    // An earlier release has mirror topics without a history. The next survey names what they lack.
+                    let mut plain = topic.clone();
+                    plain.configs.retain(|name, _| !configs::is_history(name));
+                    result = self.create(&[plain]).await?.pop().map_or(result, |(_, result)| result);
+                }
                 match result {
-                    Ok(_) => created.push(name),
-                    Err(error) if error.code() == Some(ErrorCode::INVALID_CONFIG) => {
-                        self.check_support(&name).await?;
-                        refusals.push((name, "Create", error));
-                    }
+                    Ok(()) => created.push(name),
                     Err(error) => refusals.push((name, "Create", error)),
                 }
             }
@@ -324,7 +306,7 @@ impl Mirror {
                 self.target.create_partitions(&lacking.partitions, false).await.map_err(MirrorError::Target)?;
             refusals.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
-        let errors = set_configs(&self.target, &lacking.configs).await?;
+        let errors = self.configure(lacking.configs, found).await?;
         refusals.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
         for (name, operation, error) in refusals {
             if let state @ State::Failed(_) = refused("target", operation, &name, &error) {
@@ -332,6 +314,36 @@ impl Mirror {
             }
         }
         Ok(created)
+    }
+
+    async fn create(&self, topics: &[NewTopic]) -> Result<Vec<(String, ClientResult<()>)>, MirrorError> {
+        let results = self.target.create_topics(topics, false).await.map_err(MirrorError::Target)?;
+        Ok(results.into_iter().map(|(name, result)| (name, result.map(drop))).collect())
+    }
+
+    /// Changes the configs of copies, and returns the errors by topic. If the target refuses the history of a topic, as an
+    /// earlier release does, the topic gets its other configs, and the history is noted as left out.
+    async fn configure(
+        &self,
+        mut edits: BTreeMap<String, Edits>,
+        found: &mut BTreeMap<String, Surveyed>,
+    ) -> Result<BTreeMap<String, ClientError>, MirrorError> {
+        let mut errors = configs::alter(&self.target, &edits).await?;
+        edits.retain(|name, edits| {
+            let is_refused = errors.get(name).is_some_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
+            is_refused && edits.keys().any(|name| configs::is_history(name))
+        });
+        for (name, edits) in &mut edits {
+            edits.retain(|name, _| !configs::is_history(name));
+            errors.remove(name);
+            if let Some(topic) = found.get_mut(name) {
+                let reason = "the target refuses it, so jobs cannot continue there: upgrade the target".to_owned();
+                topic.left_out.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
+            }
+        }
+        edits.retain(|_, edits| !edits.is_empty());
+        errors.extend(configs::alter(&self.target, &edits).await?);
+        Ok(errors)
     }
 
     /// Fails if the target refuses a topic that has no configs but those of a mirror topic.

@@ -11,6 +11,7 @@
 //!
 //! Records are compared by offset, timestamp, key, value and headers, without markers of transactions and aborted records.
 //! Of a mirror topic, only the effective values of the configs that follow its source count.
+//! If records are deleted while they are read, the comparison is of those that both clusters still have.
 
 mod record;
 mod records;
@@ -23,7 +24,7 @@ use arrow_array::builder::{Int32Builder, Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::{Resource, mirror_state};
 use strandline_client::ClientError;
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_config::{mirror, topic as key};
@@ -94,6 +95,8 @@ struct Contents {
 struct Topic {
     /// The leader of each partition.
     leaders: Vec<Option<NodeId>>,
+    /// Whether it is a mirror topic, also one that is writable.
+    is_mirror: bool,
     /// Its own configs.
     configs: BTreeMap<String, String>,
     /// The effective values of the configs that a mirror topic takes from its source.
@@ -166,7 +169,7 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
         let [here, there] = counts.map(|count| Some(count.to_string()));
         found.push(Difference { what: "partitions", here, there, ..Difference::default() });
     }
-    let is_mirror = [ours, theirs].iter().any(|topic| topic.configs.keys().any(|name| mirror::is_own_key(name)));
+    let is_mirror = ours.is_mirror || theirs.is_mirror;
     let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.followed } else { &topic.configs });
     let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
     found.extend(configs.map(|(name, (our, their))| Difference {
@@ -200,12 +203,14 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffEr
             let configs = configs?;
             let followed = configs.iter().filter(|config| mirror::FOLLOWED.contains(&config.name.as_str()));
             let followed = followed.map(|it| (it.name.clone(), it.value.clone().unwrap_or_default())).collect();
+            let is_mirror = mirror_state(&configs).is_some();
             let own = configs.into_iter().filter(|config| config.source == OF_TOPIC);
             // Each fork has another origin.
             let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
+            let own = own.filter(|config| !mirror::is_own_key(&config.name));
             let configs = own.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
-            topics.insert(topic.name.to_string(), Topic { leaders, configs, followed });
+            topics.insert(topic.name.to_string(), Topic { leaders, is_mirror, configs, followed });
         }
         let mut offsets = BTreeMap::new();
         for group in admin.list_groups().await? {

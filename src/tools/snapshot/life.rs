@@ -5,7 +5,7 @@
 //! | it owns nothing of its origin | a cluster id of its own, and so folders of its own for remote segments and tables |
 //! | it records its origin | `remote.log.restore.from` of each tiered topic and table: the origin's folder and the offsets |
 //! | it records what it has undone | in the same config, because the origin's table may have those records |
-//! | it mirrors nothing | a mirror topic becomes an ordinary one |
+//! | it mirrors nothing | a mirror topic becomes an ordinary one, and keeps `mirror.origin` and `mirror.failovers` |
 //! | counters never go back | leader epochs and producer ids are above those in the logs |
 //! | no transaction stays open | each one gets its markers |
 //! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
@@ -19,7 +19,7 @@ use std::ops::Range;
 use strandline_broker::{AsOf, Unsettled, is_tiered, settle};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::tiered::{Origin, Undone};
-use strandline_config::{Values, topic as key};
+use strandline_config::{Values, mirror, topic as key};
 use strandline_log::checkpoint::Offsets;
 use strandline_log::fs::{FileSystem, SharedFs};
 use strandline_metadata::{Image, ResourceType};
@@ -131,15 +131,28 @@ impl Assembled {
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
         self.image.set_next_producer_id(settled.next_producer_id)?;
-        let mirrors =
-            self.image.topics().filter(|it| self.image.topic_config(&it.name, key::MIRROR_SOURCE.name()).is_some());
-        for topic in mirrors.map(|topic| topic.name.clone()).collect::<Vec<_>>() {
-            for name in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS].map(|key| key.name()) {
-                self.image.set_config((ResourceType::Topic, &topic), name, None)?;
-            }
-        }
+        self.end_mirrors()?;
         self.record_origins(fs.as_ref(), lineage, &continued, &settled.aborted)?;
         Ok(Uuid::random().to_string())
+    }
+
+    /// Makes each mirror topic an ordinary topic that has the same history.
+    fn end_mirrors(&mut self) -> Result<(), CopyError> {
+        let mut origins = Vec::new();
+        for topic in self.image.topics() {
+            let origin = self.image.topic_config(&topic.name, key::MIRROR_ORIGIN.name());
+            let source = self.image.topic_config(&topic.name, key::MIRROR_SOURCE.name());
+            if source.is_some() {
+                origins.push((topic.name.clone(), mirror::earlier_ids(origin, source).map(str::to_owned)));
+            }
+        }
+        for (topic, origin) in origins {
+            self.image.set_config((ResourceType::Topic, &topic), key::MIRROR_ORIGIN.name(), origin.as_deref())?;
+            for own in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS, key::MIRROR_CONFIGS] {
+                self.image.set_config((ResourceType::Topic, &topic), own.name(), None)?;
+            }
+        }
+        Ok(())
     }
 
     /// Sets `remote.log.restore.from` of the topics that use the object store, and deletes that of an earlier life.

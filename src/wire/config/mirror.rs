@@ -1,13 +1,23 @@
 //! The configs of a mirror topic: a read-only copy of a topic in another cluster.
 //!
-//! It has `mirror.source` and `mirror.state=mirroring` from its creation on. The only allowed change is to `stopped`, after
-//! which it is an ordinary topic.
+//! ```text
+//! mirroring --promote----------------> stopped
+//!           --failover--> stopping --> stopped
+//! ```
+//! It has `mirror.source` and `mirror.state=mirroring` from its creation on. While it is `stopping`, neither a mirror nor a
+//! client can append, so a failover can read its exact ends. Once it is `stopped`, it is an ordinary topic.
+//!
+//! `mirror.origin` and `mirror.failovers` are its history. They stay, and mirrors, forks and snapshots pass them on.
 
-use super::topic::{MIRROR_SOURCE, MIRROR_STATE};
+use strandline_common::ids::Offset;
+
+use super::topic::{MIRROR_FAILOVERS, MIRROR_SOURCE, MIRROR_STATE};
 use super::values::Values;
 
 /// The state of a read-only copy.
 pub const MIRRORING: &str = "mirroring";
+/// The state during a failover.
+pub const STOPPING: &str = "stopping";
 /// The state after a promotion or a failover.
 pub const STOPPED: &str = "stopped";
 
@@ -23,7 +33,7 @@ pub const FOLLOWED: [&str; 8] = [
     "retention.ms",
 ];
 
-/// Returns whether a config makes a topic a mirror topic. No copy of that topic gets it.
+/// Returns whether a config is one that only mirrors set.
 pub fn is_own_key(name: &str) -> bool {
     name.starts_with("mirror.")
 }
@@ -33,10 +43,51 @@ pub fn cluster_of(source: &str) -> &str {
     source.rsplit_once('/').map_or(source, |(cluster_id, _)| cluster_id)
 }
 
+/// Returns the topic id in a value of `mirror.source`.
+pub fn topic_of(source: &str) -> &str {
+    source.rsplit_once('/').map_or(source, |(_, topic_id)| topic_id)
+}
+
+/// Returns the ids of the earlier topics of a topic with these values of `mirror.origin` and `mirror.source`. A copy that an
+/// earlier release created has only the second.
+pub fn earlier_ids<'a>(origin: Option<&'a str>, source: Option<&'a str>) -> Option<&'a str> {
+    origin.or(source.map(topic_of))
+}
+
+/// Returns a value of `mirror.origin` or `mirror.failovers` with one more entry.
+pub fn extended(history: Option<&str>, entry: &str) -> String {
+    match history {
+        None | Some("") => entry.to_owned(),
+        Some(earlier) => format!("{earlier},{entry}"),
+    }
+}
+
+/// Returns the entry of `mirror.failovers` for a copy of `source` whose partitions end at these offsets.
+pub fn failover_entry(source: &str, ends: &[Offset]) -> String {
+    let ends: Vec<String> = ends.iter().map(Offset::to_string).collect();
+    format!("{}:{}", topic_of(source), ends.join("/"))
+}
+
+/// Returns the ends of a copy of `source` at its own failover; `None` if all entries of `failovers` are those of earlier topics.
+pub fn failover_ends(source: &str, failovers: &str) -> Option<Vec<Offset>> {
+    let last = failovers.rsplit(',').next()?;
+    let (topic_id, ends) = last.split_once(':')?;
+    if topic_id != topic_of(source) {
+        return None;
+    }
+    ends.split('/').map(|end| end.parse().ok()).collect()
+}
+
 /// Returns the cluster id of a topic's source, while the topic is read-only.
 pub fn mirrored_cluster(values: &Values) -> Option<String> {
-    let source = values.get(MIRROR_SOURCE).filter(|_| values.get(MIRROR_STATE).as_deref() == Some(MIRRORING));
+    let is_read_only = matches!(values.get(MIRROR_STATE).as_deref(), Some(MIRRORING | STOPPING));
+    let source = values.get(MIRROR_SOURCE).filter(|_| is_read_only);
     source.map(|source| cluster_of(&source).to_owned())
+}
+
+/// Returns whether a topic is in a failover.
+pub fn is_stopping(values: &Values) -> bool {
+    values.get(MIRROR_STATE).as_deref() == Some(STOPPING)
 }
 
 /// Returns the sentence for a client that writes to a mirror topic.
@@ -46,11 +97,17 @@ pub fn read_only(topic: &str, cluster_id: &str) -> String {
     )
 }
 
-/// Checks that a change makes no topic a mirror topic, and ends a mirror only by `mirror.state=stopped`.
+/// Checks that a change makes no topic a mirror topic, ends a mirror only by its state, and rewrites no failover.
 ///
 /// # Errors
 /// A sentence for any other change.
 pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
+    // A mirror and a failover may change this config at the same time. The later one must read it again.
+    if let (Some(known), Some(wanted)) = (before.get(MIRROR_FAILOVERS), after.get(MIRROR_FAILOVERS))
+        && !format!("{wanted},").starts_with(&format!("{known},"))
+    {
+        return Err(format!("mirror.failovers is {known}: it can only get further entries"));
+    }
     let is_same_source = before.get(MIRROR_SOURCE) == after.get(MIRROR_SOURCE);
     match (mirrored_cluster(before), mirrored_cluster(after)) {
         (Some(_), _) if !is_same_source => {
@@ -58,7 +115,11 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
             Err(format!("mirror.source and mirror.state of a mirror topic must stay: {advice}"))
         }
         (None, Some(_)) => {
-            Err("mirror.state cannot become mirroring: only a new topic can be a mirror topic".to_owned())
+            let state = after.get(MIRROR_STATE).unwrap_or_default();
+            Err(format!("mirror.state cannot become {state}: only a new topic can be a mirror topic"))
+        }
+        (Some(_), Some(_)) if is_stopping(before) && !is_stopping(after) => {
+            Err("mirror.state is stopping, and can only become stopped: run strandline mirror failover".to_owned())
         }
         _ => Ok(()),
     }

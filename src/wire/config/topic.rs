@@ -110,10 +110,18 @@ keys! {
     /// The number of in-sync replicas that a write with acks=all needs.
     MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
+    /// The names of the configs that a mirror topic has only because they are set on its source. Only Strandline has this key.
+    MIRROR_CONFIGS: Option<Text> = "mirror.configs", (null), Any, Low, Honoured, OnlyWhileRunning;
+    /// The failovers in the history of this topic, oldest first, each as TOPIC_ID:END/END: the topic that was left, and the
+    /// end offset of each partition of its copy. Only Strandline has this key; a failover sets it.
+    MIRROR_FAILOVERS: Option<Text> = "mirror.failovers", (null), Any, Medium, Honoured, OnlyWhileRunning;
+    /// The ids of the earlier topics of which this one is a copy, oldest first. Only Strandline has this key; a mirror sets it.
+    MIRROR_ORIGIN: Option<Text> = "mirror.origin", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// The topic of which this one is a mirror, as CLUSTER_ID/TOPIC_ID. Only Strandline has this key; a mirror sets it.
     MIRROR_SOURCE: Option<Text> = "mirror.source", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// Whether a mirror topic is read-only (mirroring), or was promoted (stopped). Only Strandline has this key.
-    MIRROR_STATE: Option<Text> = "mirror.state", (null), OneOf(&["mirroring", "stopped"]), Medium, Honoured, OnlyWhileRunning;
+    /// Whether a mirror topic is read-only (mirroring), in a failover (stopping), or writable (stopped). Only Strandline has this key.
+    MIRROR_STATE: Option<Text> = "mirror.state", (null), OneOf(&["mirroring", "stopping", "stopped"]), Medium, Honoured,
+        OnlyWhileRunning;
     /// When a compacted mirror topic last had all records of its source, in milliseconds since 1970. Only Strandline has this key.
     MIRROR_SYNCED_MS: Option<Text> = "mirror.synced.ms", (null), Any, Low, Honoured, OnlyWhileRunning;
     /// Whether the file of a new segment gets its full size at once.

@@ -277,7 +277,7 @@ metrics! {
     TopicPartitions Gauge "kafka_topic_partitions" [topic]
         "Partitions of a topic.";
     MirrorTopic Gauge "strandline_mirror_topic" [topic source state]
-        "1 for each mirror topic, with the cluster id of its source, and its state: mirroring (read-only) or stopped.";
+        "1 for each mirror topic, with the cluster id of its source, and its state: mirroring (read-only), stopping or stopped.";
     Offline Gauge "kafka_controller_kafkacontroller_offlinepartitionscount" []
         "Partitions without a leader: they can be neither written nor read.";
     Imbalanced Gauge "kafka_controller_kafkacontroller_preferredreplicaimbalancecount" []

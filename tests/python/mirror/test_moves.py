@@ -94,7 +94,7 @@ def test_only_a_promotion_makes_a_mirror_topic_writable(old: sl.Cluster, new: sl
         assert json.load(page)["mirror"][1] == "mirroring"
     with new.fork() as fork:
         assert send(fork, "orders", "d") == [3]
-        assert not [name for name in fork.topic("orders").configs() if name.startswith("mirror.")]
+        assert [name for name in fork.topic("orders").configs() if name.startswith("mirror.")] == ["mirror.origin"]
     with sl.Cluster() as third:
         third.mirror(new).run(until="latest")
         assert_equal(third, old)

@@ -145,7 +145,7 @@ macro_rules! creates_clients {
             /// source : Client, Cluster or str
             ///     Any Kafka cluster, or its address. It is only read.
             /// **options
-            ///     `topics`, `start`, `config`, `groups` and `schemas`: see `Mirror`.
+            ///     `topics`, `start`, `config`, `groups`, `schemas` and `acls`: see `Mirror`.
             ///
             /// Returns
             /// -------

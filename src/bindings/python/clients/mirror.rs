@@ -18,6 +18,8 @@ use tokio::task::JoinHandle;
 
 /// The state, the lag and the failure of each topic, and the number of copied records.
 type Counts = (BTreeMap<String, (&'static str, i64, Option<String>)>, u64);
+/// The offsets of each topic's failover, whether the target has each group, and what is not copied.
+type Details = (BTreeMap<String, Vec<i64>>, BTreeMap<String, bool>, Vec<String>);
 type Running = (Arc<Run>, JoinHandle<Result<(), MirrorError>>);
 
 /// A mirror with connections of its own, for one call or one run.
@@ -52,7 +54,7 @@ impl NativeMirror {
         topics: Option<Vec<String>>,
         start: &Bound<'_, PyAny>,
         config: Option<&Bound<'_, PyDict>>,
-        parts: (bool, bool),
+        parts: (bool, bool, bool),
     ) -> PyResult<NativeMirror> {
         let start = match start.extract::<String>().as_deref() {
             Ok("earliest") => Start::Earliest,
@@ -60,7 +62,8 @@ impl NativeMirror {
             _ => Start::Time(convert::timestamp(start)?),
         };
         let config = convert::configs(config, None)?.into_iter().collect();
-        let options = Options { topics, start, config, has_groups: parts.0, has_schemas: parts.1 };
+        let (has_groups, has_schemas, has_acls) = parts;
+        let options = Options { topics, start, config, has_groups, has_schemas, has_acls };
         let mirror = Mirror::new(network(py, &clusters.0)?, network(py, &clusters.1)?, options);
         Ok(NativeMirror { mirror, running: Mutex::default() })
     }
@@ -92,16 +95,19 @@ impl NativeMirror {
         }
     }
 
-    /// Return the counts that both clusters report.
-    fn status(&self, py: Python<'_>) -> PyResult<Counts> {
-        runtime::wait(py, self.mirror.status())?.map(counts).map_err(|error| exception(py, error))
+    /// Return the counts and the details that both clusters report.
+    fn status(&self, py: Python<'_>) -> PyResult<(Counts, Details)> {
+        let status = runtime::wait(py, self.mirror.status())?.map_err(|error| exception(py, error))?;
+        let details = (status.failovers.clone(), status.summary.groups.clone(), status.summary.left_out.clone());
+        Ok((counts(status), details))
     }
 
-    /// Promote the topics, and return their names.
-    fn promote(&self, py: Python<'_>, timeout: f64) -> PyResult<Vec<String>> {
+    /// Promote the topics, and return their names and what is not copied.
+    fn promote(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<String>, Vec<String>)> {
         let timeout =
             Duration::try_from_secs_f64(timeout).map_err(|error| errors::invalid(format!("timeout: {error}")))?;
-        runtime::wait(py, self.mirror.promote(timeout))?.map_err(|error| exception(py, error))
+        let promoted = runtime::wait(py, self.mirror.promote(timeout))?.map_err(|error| exception(py, error))?;
+        Ok((promoted.topics, promoted.summary.left_out))
     }
 
     /// Make mirror topics writable, and return their names.

@@ -389,6 +389,9 @@ fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: T
             let error_code = error.code();
             (PartitionProduceResponse { error_code, mirror_end, mirror_epoch, log_start_offset, ..response }, None)
         }
+        Err(ref error @ WriteError::Stopping { end: mirror_end }) => {
+            (PartitionProduceResponse { error_code: error.code(), mirror_end, ..response }, None)
+        }
         Err(error) => (refuse(data.index, error.code(), Some(error.to_string())), None),
     }
 }

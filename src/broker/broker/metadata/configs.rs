@@ -307,6 +307,7 @@ pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
         file_delete_delay_ms: values.get(topic::FILE_DELETE_DELAY_MS),
         tiered: values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiering(values)),
         mirror_of: strandline_config::mirror::mirrored_cluster(values),
+        is_mirror_stopping: strandline_config::mirror::is_stopping(values),
         producer_id_expiration_ms: broker.get(broker::PRODUCER_ID_EXPIRATION_MS),
     }
 }

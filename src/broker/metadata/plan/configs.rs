@@ -13,6 +13,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{MIN_IN_SYNC, keeps_eligible};
 use super::failover::change_of;
+use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
 use super::{Plan, Refusal};
 use crate::image::{Configs, Image, ResourceType, TopicImage};
 use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
@@ -124,6 +125,11 @@ pub fn replace_configs(
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
             .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
+        if strandline_config::mirror::is_stopping(&after) && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING)
+        {
+            let sentence = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));
+        }
     }
     let min_changes = have.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
     if min_changes && keeps_eligible(image) && kind == ResourceType::Broker {

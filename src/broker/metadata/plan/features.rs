@@ -74,7 +74,10 @@ pub const FEATURES: [(&str, i16, i16); 6] = [
 
 /// The feature with mirror topics. Brokers only register it. It never gets a level, because Apache Kafka and earlier releases
 /// could then not open the metadata.
-pub(super) const MIRROR_FEATURE: (&str, i16, i16) = ("strandline.mirror.version", 0, 1);
+pub(super) const MIRROR_FEATURE: (&str, i16, i16) = ("strandline.mirror.version", 0, KNOWS_STOPPING);
+/// The version of that feature from which a broker refuses writes to a mirror topic, and to one that is stopping.
+pub(super) const KNOWS_MIRRORING: i16 = 1;
+pub(super) const KNOWS_STOPPING: i16 = 2;
 
 /// The features that a cluster gets by an upgrade, with their levels.
 const AUTOMATIC: [(&str, i16); 3] =

@@ -9,7 +9,7 @@ use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{Values, broker as broker_key, mirror, tiered, topic};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::features::{MIRROR_FEATURE, supported_by_all};
+use super::features::{KNOWS_MIRRORING, MIRROR_FEATURE, supported_by_all};
 use super::{Plan, Refusal, configs, placement};
 use crate::image::{BrokerImage, Configs, Image, ResourceType, TopicImage};
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
@@ -69,7 +69,7 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
     }
     let assignments = assign(image, request, broker)?;
     let values = Values::topic(&request.name, broker.clone(), &request.configs)?;
-    if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, MIRROR_FEATURE.2) {
+    if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_MIRRORING) {
         let sentence =
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
         return Err(Refusal::new(ErrorCode::INVALID_CONFIG, sentence));

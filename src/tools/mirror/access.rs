@@ -1,0 +1,123 @@
+//! Copies ACLs and quotas.
+//!
+//! The target may have entries of its own, such as those of the mirror's user. So an entry is deleted there only if it has
+//! disappeared from the source between two rounds.
+
+use std::collections::BTreeSet;
+
+use strandline_admin::Admin;
+use strandline_admin::quotas::QuotaEntity;
+use strandline_connection::ClientError;
+use strandline_connection::Result as ClientResult;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
+
+use super::{Mirror, MirrorError};
+
+/// One limit of a user, a client id or an address.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Quota {
+    entity: QuotaEntity,
+    name: String,
+    limit: f64,
+}
+
+/// The ACLs and quotas of a cluster.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    acls: BTreeSet<Acl>,
+    quotas: Vec<Quota>,
+}
+
+/// Returns the ACLs of a cluster. One without an authorizer has none.
+pub(super) async fn acls_of(cluster: &Admin) -> ClientResult<BTreeSet<Acl>> {
+    match cluster.describe_acls(&AclFilter::default()).await {
+        Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => Ok(BTreeSet::new()),
+        found => found.map(BTreeSet::from_iter),
+    }
+}
+
+/// Returns the quotas of a cluster.
+pub(super) async fn quotas_of(cluster: &Admin) -> ClientResult<Vec<Quota>> {
+    let mut quotas = Vec::new();
+    for (entity, limits) in cluster.describe_quotas(&QuotaEntity::default()).await? {
+        quotas.extend(limits.into_iter().map(|(name, limit)| Quota { entity: entity.clone(), name, limit }));
+    }
+    Ok(quotas)
+}
+
+impl Access {
+    async fn read(cluster: &Admin) -> ClientResult<Access> {
+        let quotas = match quotas_of(cluster).await {
+            // Kafka before 2.6 cannot list its quotas, and the summary says so.
+            Err(ClientError::UnsupportedVersion { .. }) => Vec::new(),
+            found => found?,
+        };
+        Ok(Access { acls: acls_of(cluster).await?, quotas })
+    }
+
+    /// Gives the target these entries, and deletes those that only `before` has.
+    async fn write(&self, target: &Admin, before: &Access) -> ClientResult<()> {
+        let here = Access::read(target).await?;
+        for quota in self.quotas.iter().filter(|quota| !here.quotas.contains(quota)) {
+            target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))], false).await?;
+        }
+        for quota in before.quotas.iter().filter(|quota| here.quotas.contains(quota)) {
+            if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
+                target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)], false).await?;
+            }
+        }
+        let missing: Vec<Acl> = self.acls.difference(&here.acls).cloned().collect();
+        // A controller limits the number of changes in one request.
+        for acls in missing.chunks(1000) {
+            target.create_acls(acls).await?.into_iter().try_for_each(|(_, created)| created)?;
+        }
+        for acl in before.acls.difference(&self.acls) {
+            target.delete_acls(&only(acl)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the filter that selects one entry.
+fn only(acl: &Acl) -> AclFilter {
+    AclFilter {
+        kind: Some(acl.kind),
+        name: Some(acl.name.clone()),
+        pattern: NameFilter::Only(acl.pattern),
+        principal: Some(acl.principal.to_string()),
+        host: Some(acl.host.clone()),
+        operation: Some(acl.operation),
+        permission: Some(acl.permission),
+    }
+}
+
+impl Mirror {
+    /// Copies ACLs and quotas if the options ask for it. `before` has the source's of the last time, and gets the current ones.
+    pub(super) async fn copy_access(&self, before: &mut Access) -> Result<(), MirrorError> {
+        if !self.options.has_acls {
+            return Ok(());
+        }
+        let explained = |side: &str, permissions: &str, error: &ClientError| {
+            let problem = match error.code() {
+                Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+                    format!("the {side}'s user needs {permissions} on the cluster")
+                }
+                Some(ErrorCode::SECURITY_DISABLED) => {
+                    format!("the {side} has no authorizer: set authorizer.class.name there")
+                }
+                _ if error.retriable() => return None,
+                _ => format!("the {side} refuses: {error}"),
+            };
+            Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
+        };
+        let now = Access::read(&self.source).await.map_err(|error| {
+            explained("source", "Describe and DescribeConfigs", &error).unwrap_or(MirrorError::Source(error))
+        })?;
+        now.write(&self.target, before).await.map_err(|error| {
+            explained("target", "Alter and AlterConfigs", &error).unwrap_or(MirrorError::Target(error))
+        })?;
+        *before = now;
+        Ok(())
+    }
+}

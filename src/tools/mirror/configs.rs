@@ -1,0 +1,271 @@
+//! The configs of a copy.
+//!
+//! | config of the source's topic | the copy |
+//! |---|---|
+//! | one of [`FOLLOWED`], set or not | gets its effective value |
+//! | any other that is set | gets it, and names it in `mirror.configs`; it loses the config when the source does |
+//! | one that belongs to the target, or that Strandline lacks | does not get it, and the summary says so |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strandline_admin::Admin;
+use strandline_config::mirror::{self, FOLLOWED};
+use strandline_config::{ConfigError, Owner, topic as key};
+use strandline_connection::{ClientError, Result as ClientResult};
+use strandline_network::offsets;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+
+use super::{CALL, MirrorError};
+
+/// Kafka's number for a topic among the resources with configs.
+const TOPIC: i8 = 2;
+/// Kafka's number for a config that is set on the topic itself.
+const OF_TOPIC: i8 = 1;
+/// The beginnings of the configs that depend on the target's brokers and its object store.
+const OF_TARGET: [&str; 6] =
+    ["min.insync.replicas", "leader.replication.", "follower.replication.", "remote.", "local.retention.", "iceberg."];
+
+/// New values of configs; `None` deletes one.
+pub(super) type Edits = BTreeMap<String, Option<String>>;
+
+/// The configs of a topic.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Configs {
+    effective: BTreeMap<String, String>,
+    /// The names of those that are set on the topic.
+    set: BTreeSet<String>,
+}
+
+impl Configs {
+    /// Returns the effective value of a config.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.effective.get(name).map(String::as_str)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<i64> {
+        self.get(name)?.parse().ok()
+    }
+
+    pub(super) fn source(&self) -> Option<&str> {
+        self.get(key::MIRROR_SOURCE.name())
+    }
+
+    pub(super) fn state(&self) -> Option<&str> {
+        self.get(key::MIRROR_STATE.name())
+    }
+
+    pub(super) fn failovers(&self) -> Option<&str> {
+        self.get(key::MIRROR_FAILOVERS.name())
+    }
+
+    /// Returns the value of a config if it is set on the topic.
+    fn own(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|_| self.set.contains(name))
+    }
+}
+
+/// A config of the source's topic that its copy does not get.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeftOut {
+    /// The config, as `name=value`.
+    pub(super) config: String,
+    pub(super) reason: String,
+}
+
+/// How the configs of a copy must change.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) edits: Edits,
+    pub(super) left_out: Vec<LeftOut>,
+}
+
+impl Plan {
+    /// Compares the configs of a source's topic with those of its copy, which has none if it does not exist yet. `overrides`
+    /// are the user's. With `keeps_overrides`, a value stays that a run with other options may have set.
+    pub(super) fn new(
+        topic: &str,
+        (original, copy): (&Configs, &Configs),
+        overrides: &BTreeMap<String, String>,
+        keeps_overrides: bool,
+    ) -> Plan {
+        let taken_before: BTreeSet<&str> =
+            copy.own(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
+        let mut plan = Plan::default();
+        let mut taken = Vec::new();
+        for (name, value) in &original.effective {
+            let is_followed = FOLLOWED.contains(&name.as_str());
+            let is_own = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
+            if is_own || overrides.contains_key(name) || !(is_followed || original.set.contains(name)) {
+                continue;
+            }
+            let value = match for_copy(topic, name, value) {
+                Ok(value) => value,
+                Err(_) if is_followed => value.clone(),
+                Err(_) if copy.get(name) == Some(value) => continue,
+                Err(reason) => {
+                    plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
+                    continue;
+                }
+            };
+            let may_be_override = keeps_overrides && !taken_before.contains(name.as_str());
+            if let Some(here) = copy.own(name).filter(|_| may_be_override) {
+                if here != value {
+                    let reason = format!("it is {here} here");
+                    plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
+                }
+                continue;
+            }
+            plan.set(copy, name, &value);
+            if !is_followed {
+                taken.push(name.as_str());
+            }
+        }
+        for name in taken_before.iter().filter(|name| !taken.contains(name)) {
+            plan.edits.insert((*name).to_owned(), None);
+        }
+        if taken.iter().ne(&taken_before) {
+            plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), (!taken.is_empty()).then(|| taken.join(",")));
+        }
+        for (name, value) in overrides {
+            plan.edits.remove(name);
+            plan.set(copy, name, value);
+        }
+        plan
+    }
+
+    /// Adds the history of the source's topic, whose id is `topic_id`.
+    pub(super) fn inherit(&mut self, (original, copy): (&Configs, &Configs), topic_id: &str) {
+        let name = key::MIRROR_ORIGIN.name();
+        if copy.get(name).is_none() {
+            let earlier = mirror::earlier_ids(original.get(name), original.source());
+            // A source before Kafka 2.8 may have got its topic ids after the copy was created.
+            let topic_id = copy.source().map_or(topic_id, mirror::topic_of);
+            self.set(copy, name, &mirror::extended(earlier, topic_id));
+        }
+        if let Some(failovers) = original.failovers() {
+            self.set(copy, key::MIRROR_FAILOVERS.name(), failovers);
+        }
+    }
+
+    fn set(&mut self, copy: &Configs, name: &str, value: &str) {
+        if copy.own(name) != Some(value) {
+            self.edits.insert(name.to_owned(), Some(value.to_owned()));
+        }
+    }
+}
+
+/// Returns the value of a config as the target spells it, or why a copy does not get the config.
+fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
+    if OF_TARGET.iter().any(|beginning| name.starts_with(beginning)) {
+        return Err("it belongs to the target".to_owned());
+    }
+    match strandline_config::check(&Owner::topic(topic), name, value) {
+        Ok((_, parsed)) => Ok(parsed.text().unwrap_or_default()),
+        Err(ConfigError::Invalid { must, .. }) => Err(format!("here it must be {must}")),
+        Err(_) => Err("Strandline does not support it".to_owned()),
+    }
+}
+
+/// Returns whether a config is one of those that the first release with mirror topics lacks.
+pub(super) fn is_history(name: &str) -> bool {
+    [key::MIRROR_ORIGIN, key::MIRROR_FAILOVERS, key::MIRROR_CONFIGS].iter().any(|key| key.name() == name)
+}
+
+/// Returns the configs of topics, by one request.
+pub(super) async fn describe(
+    cluster: &Admin,
+    topics: Vec<String>,
+) -> ClientResult<BTreeMap<String, ClientResult<Configs>>> {
+    let resource = |name: &String| DescribeConfigsResource {
+        resource_type: TOPIC,
+        resource_name: name.into(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
+    let response = offsets::retrying(cluster.network(), CALL, || cluster.network().call_any(&request)).await?;
+    let mut described = BTreeMap::new();
+    for result in response.results {
+        let mut configs = Configs::default();
+        for config in &result.configs {
+            let Some(value) = &config.value else { continue };
+            configs.effective.insert(config.name.to_string(), value.to_string());
+            if config.config_source == OF_TOPIC {
+                configs.set.insert(config.name.to_string());
+            }
+        }
+        let checked = outcome(result.error_code, &result.resource_name, result.error_message.as_deref());
+        described.insert(result.resource_name.to_string(), checked.map(|()| configs));
+    }
+    Ok(described)
+}
+
+/// Returns the edits that set these configs.
+pub(super) fn setting<const COUNT: usize>(configs: [(&str, &str); COUNT]) -> Edits {
+    configs.into_iter().map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).collect()
+}
+
+/// Changes configs of topics by one request, and returns the errors by topic.
+pub(super) async fn alter(
+    target: &Admin,
+    edits: &BTreeMap<String, Edits>,
+) -> Result<BTreeMap<String, ClientError>, MirrorError> {
+    if edits.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let operation = |(name, value): (&String, &Option<String>)| AlterableConfig {
+        name: name.into(),
+        // Kafka's numbers for setting and for deleting.
+        config_operation: if value.is_some() { 0 } else { 1 },
+        value: value.as_ref().map(Into::into),
+    };
+    let resource = |(name, edits): (&String, &Edits)| AlterConfigsResource {
+        resource_type: TOPIC,
+        resource_name: name.into(),
+        configs: edits.iter().map(operation).collect(),
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: edits.iter().map(resource).collect(), validate_only: false };
+    let response = offsets::retrying(target.network(), CALL, || target.network().call_any(&request)).await;
+    let errors = response.map_err(MirrorError::Target)?.responses.into_iter().filter_map(|answer| {
+        let error = outcome(answer.error_code, &answer.resource_name, answer.error_message.as_deref()).err()?;
+        Some((answer.resource_name.to_string(), error))
+    });
+    Ok(errors.collect())
+}
+
+fn outcome(code: ErrorCode, topic: &str, message: Option<&str>) -> ClientResult<()> {
+    if code.is_none() { Ok(()) } else { Err(ClientError::with_message(code, format!("topic {topic:?}"), message)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(pairs: &[(&str, &str)]) -> Configs {
+        let effective: BTreeMap<_, _> =
+            pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        Configs { set: effective.keys().cloned().collect(), effective }
+    }
+
+    #[test]
+    fn configs_that_only_kafka_accepts_are_left_out_with_the_reason() {
+        let original = set(&[("message.format.version", "3.0"), ("segment.bytes", "1024"), ("segment.ms", "5")]);
+        let plan = Plan::new("orders", (&original, &Configs::default()), &BTreeMap::new(), false);
+        assert_eq!(plan.edits, setting([("mirror.configs", "segment.ms"), ("segment.ms", "5")]));
+        let [unknown, small] = &plan.left_out[..] else { panic!("{plan:?}") };
+        assert_eq!(unknown.reason, "Strandline does not support it");
+        assert_eq!(small.config, "segment.bytes=1024");
+        assert!(small.reason.starts_with("here it must be"), "{small:?}");
+    }
+
+    #[test]
+    fn the_origin_continues_that_of_a_source_that_has_only_its_own_source() {
+        let mut plan = Plan::default();
+        plan.inherit((&set(&[("mirror.source", "cluster/first")]), &Configs::default()), "second");
+        assert_eq!(plan.edits, setting([("mirror.origin", "first,second")]));
+    }
+}

@@ -1,0 +1,217 @@
+//! Makes mirror topics writable without the source, and records where that happened.
+//!
+//! ```text
+//! set stopping -> ask each leader for its final end -> set stopped and mirror.failovers, in one change
+//! ```
+//! A topic that is stopping takes no append at all, so its ends are exact although a mirror may still be running.
+//!
+//! Crash: a topic may stay `stopping`, and so read-only. The next failover continues with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use strandline_admin::Admin;
+use strandline_common::ids::Offset;
+use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
+use strandline_config::topic as key;
+use strandline_network::{Network, offsets};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::produce::PartitionProduceResponse;
+
+use super::configs::{self, Configs, Edits};
+use super::run::POLL;
+use super::topics::Copies;
+use super::writable::{self, fail_with};
+use super::{CALL, MirrorError, SCHEMAS};
+
+/// How long a failover waits for the ends of a topic.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// What the leaders of a stopping topic report.
+#[derive(Debug, PartialEq, Eq)]
+enum Report {
+    /// The final end of each partition.
+    Ends(Vec<Offset>),
+    /// Another call has stopped the topic.
+    Stopped,
+    /// This partition has no final end yet.
+    Waiting(usize),
+    /// The user may not ask.
+    Forbidden,
+}
+
+impl Report {
+    fn of(responses: &[Option<PartitionProduceResponse>]) -> Report {
+        let has_code = |code| responses.iter().flatten().any(|response| response.error_code == code);
+        if has_code(ErrorCode::POLICY_VIOLATION) {
+            return Report::Stopped;
+        }
+        if has_code(ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
+            return Report::Forbidden;
+        }
+        let mut ends = Vec::new();
+        for (index, response) in responses.iter().enumerate() {
+            match response.as_ref().map(|response| (response.error_code, response.mirror_end)) {
+                Some((ErrorCode::OFFSET_NOT_AVAILABLE, end @ 0..)) => ends.push(end),
+                _ => return Report::Waiting(index),
+            }
+        }
+        Report::Ends(ends)
+    }
+}
+
+/// Makes the mirror topics of a cluster writable as they are: these, or all. Returns their names.
+///
+/// # Errors
+/// A named topic is no mirror topic, in which case nothing is changed; a topic has a partition without a leader, in which case
+/// the others are writable; or a request to the cluster fails.
+pub fn failover(target: Arc<Network>, topics: Option<&[String]>) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
+    Box::pin(async move {
+        target.any().await.map_err(MirrorError::Target)?;
+        let target = Admin::with_network(target, CALL);
+        let copies = Copies::read(&target, |_| true).await?;
+        let chosen = choose(&copies, topics)?;
+        let (stopping, mut failures) = freeze(&target, &copies, &chosen).await?;
+        failures.extend(record_ends(&target, stopping).await?);
+        fail_with(failures)?;
+        writable::until_writable(&target, &chosen).await?;
+        Ok(chosen)
+    })
+}
+
+/// Returns the topics of a failover of the `named` ones, or of all.
+fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, MirrorError> {
+    let unknown = named.into_iter().flatten().filter(|name| copies.state(name).is_none()).map(|name| {
+        let sentence = match copies.configs.get(name) {
+            Some(Err(error)) => format!("the target: {error}"),
+            _ => format!("topic {name:?} is not a mirror topic here"),
+        };
+        (name.clone(), sentence)
+    });
+    fail_with(unknown.collect())?;
+    let chosen = match named {
+        Some(named) => named.iter().cloned().collect(),
+        None => copies.read_only().cloned().collect(),
+    };
+    let names_schemas = named.into_iter().flatten().any(|name| name == SCHEMAS);
+    Ok(writable::with_schemas(copies, chosen, names_schemas, &BTreeSet::new()))
+}
+
+/// Ends the appends of mirrors. Returns the topics that are stopping, and the sentences of those that have failed.
+async fn freeze(
+    target: &Admin,
+    copies: &Copies,
+    chosen: &[String],
+) -> Result<(Vec<String>, BTreeMap<String, String>), MirrorError> {
+    let mirroring: Vec<String> = chosen.iter().filter(|name| copies.state(name) == Some(MIRRORING)).cloned().collect();
+    let errors = writable::set_state(target, &mirroring, STOPPING).await?;
+    let is_stopping = |name: &&String| copies.state(name) != Some(STOPPED) && !errors.contains_key(*name);
+    let stopping = chosen.iter().filter(is_stopping).cloned().collect();
+    let (mut refused, mut failures) = (BTreeMap::new(), BTreeMap::new());
+    for (name, error) in errors {
+        if error.code() == Some(ErrorCode::INVALID_CONFIG) {
+            refused.insert(name, error);
+        } else {
+            failures.insert(name, format!("the target: {error}"));
+        }
+    }
+    if !refused.is_empty() {
+        // Either another call has stopped them meanwhile, or the target has brokers of an earlier release.
+        let now = Copies::read(target, |name| refused.contains_key(name)).await?;
+        refused.retain(|name, _| now.state(name) == Some(MIRRORING));
+        for (name, error) in &refused {
+            tracing::warn!("the offsets of the failover of topic {name:?} are not recorded: {error}");
+        }
+        writable::stop(target, &Vec::from_iter(refused.into_keys())).await?;
+    }
+    Ok((stopping, failures))
+}
+
+/// Stops each of these stopping topics as soon as its ends are final. Returns the sentences of those that stay read-only.
+async fn record_ends(target: &Admin, mut left: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
+    let network = target.network();
+    let clock = &network.connector().clock;
+    let deadline = clock.monotonic() + PATIENCE;
+    let mut failures = BTreeMap::new();
+    while !left.is_empty() {
+        let responses = offsets::retrying(network, 2 * CALL, || writable::ask_leaders(network, &left)).await;
+        let mut ends = BTreeMap::new();
+        let mut waiting = BTreeMap::new();
+        for (name, responses) in responses.map_err(MirrorError::Target)? {
+            match Report::of(&responses) {
+                Report::Ends(found) => drop(ends.insert(name, found)),
+                Report::Stopped => {}
+                Report::Waiting(index) => {
+                    waiting.insert(name, format!("partition {index} has no leader whose replicas all have its end"));
+                }
+                Report::Forbidden => drop(failures.insert(name, "the target's user needs Write on it".to_owned())),
+            }
+        }
+        waiting.extend(stop_at(target, &ends).await?);
+        if clock.monotonic() >= deadline {
+            failures.extend(waiting);
+            break;
+        }
+        left = waiting.into_keys().collect();
+        if !left.is_empty() {
+            clock.sleep(POLL).await;
+        }
+    }
+    for (name, problem) in &mut failures {
+        *problem = format!("topic {name:?} stays read-only, because {problem}: run the failover again");
+    }
+    Ok(failures)
+}
+
+/// Stops topics whose partitions have these final ends. Returns the problems of those that need another attempt.
+async fn stop_at(
+    target: &Admin,
+    ends: &BTreeMap<String, Vec<Offset>>,
+) -> Result<BTreeMap<String, String>, MirrorError> {
+    let mut problems = BTreeMap::new();
+    if ends.is_empty() {
+        return Ok(problems);
+    }
+    // A mirror may have added partitions, or the failovers of its source, before the topics were stopping.
+    let copies = Copies::read(target, |name| ends.contains_key(name)).await?;
+    let mut edits = BTreeMap::new();
+    for (name, ends) in ends {
+        let partitions = copies.view.topics.get(name.as_str()).map(|topic| topic.partitions.len());
+        match copies.of(name) {
+            Some(copy) if copy.state() == Some(STOPPED) => {}
+            Some(copy) if copy.state() == Some(STOPPING) && partitions == Some(ends.len()) => {
+                edits.insert(name.clone(), stopped_at(copy, ends));
+            }
+            _ => drop(problems.insert(name.clone(), "a broker has outdated metadata of it".to_owned())),
+        }
+    }
+    for (name, error) in configs::alter(target, &edits).await? {
+        problems.insert(name, format!("the target refuses the change ({error})"));
+    }
+    Ok(problems)
+}
+
+fn stopped_at(copy: &Configs, ends: &[Offset]) -> Edits {
+    let entry = mirror::failover_entry(copy.source().unwrap_or_default(), ends);
+    let failovers = mirror::extended(copy.failovers(), &entry);
+    configs::setting([(key::MIRROR_STATE.name(), STOPPED), (key::MIRROR_FAILOVERS.name(), &failovers)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_end_counts_only_if_its_leader_is_stopping_and_has_replicated_it() {
+        let response =
+            |error_code, mirror_end| Some(PartitionProduceResponse { error_code, mirror_end, ..Default::default() });
+        let report = |second| Report::of(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);
+        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, 0)), Report::Ends(vec![7, 0]));
+        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, -1)), Report::Waiting(1));
+        assert_eq!(report(response(ErrorCode::OFFSET_OUT_OF_RANGE, 3)), Report::Waiting(1), "it is still mirroring");
+        assert_eq!(report(None), Report::Waiting(1));
+        assert_eq!(report(response(ErrorCode::POLICY_VIOLATION, -1)), Report::Stopped);
+    }
+}
