@@ -71,7 +71,7 @@ from strandline.typing import (
     ArrowStream,
     AsyncRebalanceCallback,
     Bytes,
-    CapturedTables,
+    CaptureOptions,
     Configs,
     ConfigValue,
     Dataclass,
@@ -504,7 +504,7 @@ class _Connected:
         Pipeline
             It has `preview`, `run`, `start` and `reset`.
         """
-    def capture(self, name: str, url: str, *, tables: CapturedTables) -> Capture:
+    def capture(self, name: str, url: str, **options: Unpack[CaptureOptions]) -> Capture:
         """Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
 
         Parameters
@@ -513,8 +513,8 @@ class _Connected:
             A capture continues where the last one of this name has stopped. Its topics are `NAME.SCHEMA.TABLE`.
         url : str
             The database, as libpq takes it: "postgresql://app@db/shop".
-        tables : list of str, or dict of str to list of str
-            The tables; a dict chooses their columns.
+        **options
+            `tables` and the other keywords of `Capture`.
 
         Returns
         -------

@@ -200,6 +200,12 @@ CapturedTables: TypeAlias = str | Sequence[str] | Mapping[str, Sequence[str] | N
 """The tables of a capture. A dict has the columns of each table, or `None` for all of them."""
 
 
+class CaptureOptions(TypedDict):
+    """The keywords of `Capture`."""
+
+    tables: CapturedTables
+
+
 class _Target(TypedDict):
     table: str
 
@@ -234,6 +240,7 @@ __all__ = [
     "AsyncRebalanceCallback",
     "Buffer",
     "Bytes",
+    "CaptureOptions",
     "CapturedTables",
     "ConfigValue",
     "Configs",

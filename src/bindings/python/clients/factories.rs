@@ -206,23 +206,21 @@ macro_rules! creates_clients {
             ///     A capture continues where the last one of this name has stopped. Its topics are `NAME.SCHEMA.TABLE`.
             /// url : str
             ///     The database, as libpq takes it: "postgresql://app@db/shop".
-            /// tables : list of str, or dict of str to list of str
-            ///     The tables; a dict chooses their columns.
+            /// **options
+            ///     `tables` and the other keywords of `Capture`.
             ///
             /// Returns
             /// -------
             /// Capture
             ///     It has `run`, `start` and `reset`.
-            #[pyo3(signature = (name, url, *, tables))]
+            #[pyo3(signature = (name, url, **options))]
             fn capture<'py>(
                 slf: &Bound<'py, Self>,
                 name: &str,
                 url: &str,
-                tables: &Bound<'py, PyAny>,
+                options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let options = PyDict::new(slf.py());
-                options.set_item("tables", tables)?;
-                strandline_python_names::postgres::Capture.get(slf.py())?.call((slf, name, url), Some(&options))
+                strandline_python_names::postgres::Capture.get(slf.py())?.call((slf, name, url), options)
             }
 
             /// Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
