@@ -67,7 +67,6 @@ from strandline.types import (
 )
 from strandline.typing import (
     ArrowArray,
-    ArrowSchema,
     ArrowStream,
     AsyncRebalanceCallback,
     Bytes,
@@ -76,8 +75,8 @@ from strandline.typing import (
     ConfigValue,
     Dataclass,
     Duration,
-    Format,
     Headers,
+    KeyReading,
     Mask,
     MirrorOptions,
     Model,
@@ -94,7 +93,9 @@ from strandline.typing import (
     PipelineOptions,
     Position,
     ProtobufMessage,
+    ReadSchema,
     RebalanceCallback,
+    ScanOptions,
     Schema,
     Settings,
     SinkOptions,
@@ -102,6 +103,7 @@ from strandline.typing import (
     TopicName,
     Topics,
     ValueFormat,
+    ValueReading,
 )
 
 __all__ = [
@@ -344,25 +346,49 @@ class _Connected:
         name : str
         """
     def sql(
-        self, query: str, *, start: Position | None = None, end: Position | None = None, **tables: Any
+        self,
+        query: str,
+        *,
+        params: Sequence[Any] | Mapping[str, Any] | None = None,
+        start: Position | None = None,
+        end: Position | None = None,
+        partitions: Numbers | None = None,
+        columns: Sequence[str] | dict[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        value_format: ValueReading = "auto",
+        schema: ReadSchema | None = None,
+        parse_dates: bool = False,
+        errors: Literal["raise", "null", "column"] = "raise",
+        **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
         """Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
 
-        Each table that the query does not define is a topic, with the format "auto" for keys and values.
+        Each table that the query does not define is a topic, and `SHOW TABLES` lists them.
         `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
         letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
 
         The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
-        topic may be larger than memory.
+        topic may be larger than memory. `LIMIT` stops the reading, and bounds on `partition`, `offset` and `timestamp`
+        narrow it.
 
         Parameters
         ----------
         query : str
             SQL in DuckDB's dialect. Its time zone is UTC.
+        params : list or dict, optional
+            The values for `?` or for `$name` in the query. With them the query runs at once.
         start, end : optional
             As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
+        key_format, value_format : str, default "auto"
+            As in `Topic.scan`, for each topic.
+        partitions, columns, schema, errors : optional
+            As in `Topic.scan`, for each topic.
+        parse_dates : bool, default False
+            Whether a field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. Otherwise a query
+            that compares such a field with a text warns, because it compares their letters.
         **tables
-            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow.
+            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow. A scan keeps its
+            own options.
 
         Raises
         ------
@@ -3242,11 +3268,11 @@ class Topic:
         ...     [span.records for span in topic.records_over_time(4)]
         [2, 1, 0, 3]
         """
-    def latest(self, as_of: Moment | _timedelta | None = None, **options: Any) -> Scan:
+    def latest(self, as_of: Moment | _timedelta | None = None, **options: Unpack[ScanOptions]) -> Scan:
         """Read the last record of each key as a table: the state that the topic describes, now or at a moment.
 
         In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
-        its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+        its key, and records without a key are left out. This call reads all keys once. Its memory
         grows with the number of keys, and only the records that remain are decoded.
 
         It warns if retention or compaction has removed records that the result may need.
@@ -3256,8 +3282,8 @@ class Topic:
         as_of : datetime, date, timedelta, str or int, optional
             Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
             milliseconds since 1970.
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
 
         Returns
         -------
@@ -3275,66 +3301,68 @@ class Topic:
         ...     stock.select(["key", "left"]).to_polars().rows()
         [('tea', 4)]
         """
-    def head(self, rows: int = 5, **options: Any) -> Preview:
+    def head(self, rows: int = 5, **options: Unpack[ScanOptions]) -> Preview:
         """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
 
         Parameters
         ----------
         rows : int, default 5
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def tail(self, rows: int = 5, **options: Any) -> Preview:
+    def tail(self, rows: int = 5, **options: Unpack[ScanOptions]) -> Preview:
         """Return the newest rows of `scan`, as `Scan.tail` does.
 
         Parameters
         ----------
         rows : int, default 5
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_pandas(self, **options: Any) -> pandas.DataFrame:
+    def to_pandas(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pandas.DataFrame:
         """Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_polars(self, **options: Any) -> polars.DataFrame:
+    def to_polars(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> polars.DataFrame:
         """Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_pyarrow(self, **options: Any) -> pyarrow.Table:
+    def to_pyarrow(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pyarrow.Table:
         """Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None, **options: Any) -> duckdb.DuckDBPyRelation:
+    def to_duckdb(
+        self, connection: duckdb.DuckDBPyConnection | None = None, **options: Unpack[ScanOptions]
+    ) -> duckdb.DuckDBPyRelation:
         """Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
 
         Parameters
         ----------
         connection : duckdb.DuckDBPyConnection, optional
             By default DuckDB's default connection.
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def write_parquet(self, path: PathName, **options: Any) -> int:
+    def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> int:
         """Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
 
         Parameters
         ----------
         path : path-like
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
 
         Returns
         -------
@@ -3349,10 +3377,10 @@ class Topic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
-        value_format: Format
-        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
+        key_format: KeyReading = "binary",
+        value_format: ValueReading = "binary",
+        schema: ReadSchema | None = None,
+        parse_dates: bool = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3361,9 +3389,6 @@ class Topic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
-        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
-        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -3400,11 +3425,14 @@ class Topic:
             Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
             `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
-            "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            "auto" is the first of "schema", "json", "text" and "binary" that decodes all values of a sample;
             `Scan.value_format` says which.
         schema : pyarrow.Schema or similar, optional
             The fields of the values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
+        parse_dates : bool, default False
+            Whether an inferred field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. The
+            timestamp is in UTC if a text has a zone.
         binary : {"auto", "view", "large", "small"}, default "auto"
             The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
             "auto" is views through Arrow's stream interface, and large for pyarrow and pandas.
@@ -3428,8 +3456,6 @@ class Topic:
         strict : bool, default False
             Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             the nearest end of the log.
-        key, value, isolation : str, optional
-            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -3455,10 +3481,10 @@ class Topic:
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
-        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
-        value_format: Format
-        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
+        key_format: KeyReading = "binary",
+        value_format: ValueReading = "binary",
+        schema: ReadSchema | None = None,
+        parse_dates: bool = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3472,9 +3498,6 @@ class Topic:
         on_assign: RebalanceCallback | None = None,
         on_revoke: RebalanceCallback | None = None,
         on_lost: RebalanceCallback | None = None,
-        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
-        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
-        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Stream:
         """Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
 
@@ -3487,9 +3510,11 @@ class Topic:
         start : like `start` in `scan`, default "latest"
             Fixed by this call: "latest" means records that are appended after it. A time means the first record at
             or after it, and all that follow.
-        partitions, columns, headers, key_format, value_format, schema, binary, errors, isolation_level, tombstones, strict
+        partitions, columns, headers, key_format, value_format, schema, parse_dates
             As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
             in an empty topic, from the first batch.
+        binary, errors, isolation_level, tombstones, strict
+            As in `scan`.
         batch_rows : int, default 65536
             A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
         max_wait : float, str or timedelta, default 1.0
@@ -3504,8 +3529,6 @@ class Topic:
             Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
             them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
             by default, they belong to another member already.
-        key, value, isolation : str, optional
-            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -3564,25 +3587,49 @@ class DataDir:
     def path(self) -> Path:
         """The folder, or the address of the object store."""
     def sql(
-        self, query: str, *, start: Position | None = None, end: Position | None = None, **tables: Any
+        self,
+        query: str,
+        *,
+        params: Sequence[Any] | Mapping[str, Any] | None = None,
+        start: Position | None = None,
+        end: Position | None = None,
+        partitions: Numbers | None = None,
+        columns: Sequence[str] | dict[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        value_format: ValueReading = "auto",
+        schema: ReadSchema | None = None,
+        parse_dates: bool = False,
+        errors: Literal["raise", "null", "column"] = "raise",
+        **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
         """Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
 
-        Each table that the query does not define is a topic, with the format "auto" for keys and values.
+        Each table that the query does not define is a topic, and `SHOW TABLES` lists them.
         `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
         letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
 
         The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
-        topic may be larger than memory.
+        topic may be larger than memory. `LIMIT` stops the reading, and bounds on `partition`, `offset` and `timestamp`
+        narrow it.
 
         Parameters
         ----------
         query : str
             SQL in DuckDB's dialect. Its time zone is UTC.
+        params : list or dict, optional
+            The values for `?` or for `$name` in the query. With them the query runs at once.
         start, end : optional
             As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
+        key_format, value_format : str, default "auto"
+            As in `Topic.scan`, for each topic.
+        partitions, columns, schema, errors : optional
+            As in `Topic.scan`, for each topic.
+        parse_dates : bool, default False
+            Whether a field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. Otherwise a query
+            that compares such a field with a text warns, because it compares their letters.
         **tables
-            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow.
+            Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow. A scan keeps its
+            own options.
 
         Raises
         ------
@@ -3696,11 +3743,11 @@ class DataDirTopic:
     @property
     def notes(self) -> list[str]:
         """What was found damaged and is left out, in sentences; empty if there is no damage."""
-    def latest(self, as_of: Moment | _timedelta | None = None, **options: Any) -> Scan:
+    def latest(self, as_of: Moment | _timedelta | None = None, **options: Unpack[ScanOptions]) -> Scan:
         """Read the last record of each key as a table: the state that the topic describes, now or at a moment.
 
         In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
-        its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+        its key, and records without a key are left out. This call reads all keys once. Its memory
         grows with the number of keys, and only the records that remain are decoded.
 
         It warns if retention or compaction has removed records that the result may need.
@@ -3710,8 +3757,8 @@ class DataDirTopic:
         as_of : datetime, date, timedelta, str or int, optional
             Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
             milliseconds since 1970.
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
 
         Returns
         -------
@@ -3729,66 +3776,68 @@ class DataDirTopic:
         ...     stock.select(["key", "left"]).to_polars().rows()
         [('tea', 4)]
         """
-    def head(self, rows: int = 5, **options: Any) -> Preview:
+    def head(self, rows: int = 5, **options: Unpack[ScanOptions]) -> Preview:
         """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
 
         Parameters
         ----------
         rows : int, default 5
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def tail(self, rows: int = 5, **options: Any) -> Preview:
+    def tail(self, rows: int = 5, **options: Unpack[ScanOptions]) -> Preview:
         """Return the newest rows of `scan`, as `Scan.tail` does.
 
         Parameters
         ----------
         rows : int, default 5
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_pandas(self, **options: Any) -> pandas.DataFrame:
+    def to_pandas(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pandas.DataFrame:
         """Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_polars(self, **options: Any) -> polars.DataFrame:
+    def to_polars(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> polars.DataFrame:
         """Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_pyarrow(self, **options: Any) -> pyarrow.Table:
+    def to_pyarrow(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pyarrow.Table:
         """Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
 
         Parameters
         ----------
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None, **options: Any) -> duckdb.DuckDBPyRelation:
+    def to_duckdb(
+        self, connection: duckdb.DuckDBPyConnection | None = None, **options: Unpack[ScanOptions]
+    ) -> duckdb.DuckDBPyRelation:
         """Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
 
         Parameters
         ----------
         connection : duckdb.DuckDBPyConnection, optional
             By default DuckDB's default connection.
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
         """
-    def write_parquet(self, path: PathName, **options: Any) -> int:
+    def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> int:
         """Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
 
         Parameters
         ----------
         path : path-like
-        **options
-            As in `scan`.
+        start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            As in `scan`, whose other options it takes too.
 
         Returns
         -------
@@ -3803,10 +3852,10 @@ class DataDirTopic:
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
-        key_format: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] = "binary",
-        value_format: Format
-        | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "binary",
-        schema: ArrowSchema | type[Any] | Mapping[str, Any] | None = None,
+        key_format: KeyReading = "binary",
+        value_format: ValueReading = "binary",
+        schema: ReadSchema | None = None,
+        parse_dates: bool = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -3815,9 +3864,6 @@ class DataDirTopic:
         read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
-        key: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"] | None = None,
-        value: Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] | None = None,
-        isolation: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -3854,11 +3900,14 @@ class DataDirTopic:
             Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             "debezium" is for changes of a database in these formats: the row after the change, with the columns
             `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
-            "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            "auto" is the first of "schema", "json", "text" and "binary" that decodes all values of a sample;
             `Scan.value_format` says which.
         schema : pyarrow.Schema or similar, optional
             The fields of the values and their types. By default they are inferred from about a thousand
             records at the beginning, the end and between.
+        parse_dates : bool, default False
+            Whether an inferred field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. The
+            timestamp is in UTC if a text has a zone.
         binary : {"auto", "view", "large", "small"}, default "auto"
             The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
             "auto" is views through Arrow's stream interface, and large for pyarrow and pandas.
@@ -3882,8 +3931,6 @@ class DataDirTopic:
         strict : bool, default False
             Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             the nearest end of the log.
-        key, value, isolation : str, optional
-            Other names for `key_format`, `value_format` and `isolation_level`.
 
         Raises
         ------
@@ -5135,10 +5182,18 @@ class NativeScan:
         """The formats of its keys and its values."""
     def displayed(self) -> NativeScan:
         """Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them."""
-    def keeping(self, offsets: dict[int, bytes], before: int | None) -> NativeScan:
-        """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
-        `before` is the time in milliseconds before which they were selected.
+    def last_records(self, before: int | None) -> tuple[NativeScan, bool]:
+        """Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
+        return whether compaction may have removed such a record.
         """
+    def format_of_fields(self, reads_all: bool) -> Literal["json", "schema"] | None:
+        """Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
+        one of these formats.
+        """
+    def unparsed_dates(self) -> list[list[str]]:
+        """Return the path of each column, or field within one, that is text and that `parse_dates` would make a time."""
+    def mostly_before(self, timestamp: int) -> NativeScan:
+        """Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can."""
     @property
     def group_id(self) -> str | None:
         """The group at whose committed offsets the scan starts."""
@@ -5274,9 +5329,11 @@ class NativeBatches:
     @property
     def left_out(self) -> list[str]:
         """The fields without a column in the batches so far."""
-    @property
-    def has_gaps(self) -> bool:
-        """Whether compaction has removed an offset that was read."""
+    @staticmethod
+    def guarded(reader: pyarrow.RecordBatchReader) -> object:
+        """Return a reader of pyarrow as a stream in a capsule. Unlike the reader's own stream, it keeps no process from ending
+        if a thread of another library still reads it.
+        """
     @property
     def has_lost_values(self) -> bool:
         """Whether a valid value so far is null because it does not fit the inferred type of its column."""

@@ -24,7 +24,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline import errors
-from strandline._arguments import convert
+from strandline._arguments import convert, older_names
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
 from strandline._jobs.status import PipelineStatus
@@ -43,14 +43,26 @@ from strandline._pipelines.specs import (
 from strandline._strandline import DataDirTopic, Topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Sequence
     from zoneinfo import ZoneInfo
 
     from strandline._pipelines.preview import Inputs
     from strandline._pipelines.runner import Runner
     from strandline._pipelines.writer import PipelineState
     from strandline._strandline import Client, Cluster
-    from strandline.typing import Duration, FrameKind, Input, Position, Schema, Size, TopicName
+    from strandline.typing import (
+        Duration,
+        FrameKind,
+        Input,
+        KeyReading,
+        Numbers,
+        Position,
+        ReadSchema,
+        Schema,
+        Size,
+        TopicName,
+        ValueReading,
+    )
 
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
@@ -58,6 +70,7 @@ __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows"
 LivePipeline = Run
 
 
+@older_names(key="key_format", value="value_format")
 def rows(
     topic: TopicName,
     *,
@@ -65,7 +78,13 @@ def rows(
     unit: Literal["s", "ms", "us", "ns"] | None = None,
     before: Duration = "0s",
     after: Duration = "0s",
-    **options: Any,
+    partitions: Numbers | None = None,
+    columns: Sequence[str] | dict[str, str] | None = None,
+    key_format: KeyReading = "binary",
+    value_format: ValueReading | None = None,
+    schema: ReadSchema | None = None,
+    parse_dates: bool = False,
+    errors: Literal["raise", "null", "reject"] = "raise",
 ) -> Rows:
     """Describe an input of a pipeline whose records are events.
 
@@ -80,19 +99,43 @@ def rows(
         What a time that is a number counts since 1970; by default milliseconds. It may have a fraction.
     before, after : float, str or timedelta
         Margins: each call also gets the rows of this long before and after its windows.
-    **options
-        `partitions`, `columns`, `key_format`, `value_format` ("json" by default), `schema` and `errors`, as in
-        `Topic.scan`, but `columns` names each field. With ``errors="reject"`` a record that cannot be decoded is a
-        rejected row.
+    partitions, columns, key_format, schema, parse_dates
+        As in `Topic.scan`, but `columns` names each field.
+    value_format : str, optional
+        As in `Topic.scan`. By default it is "schema" for Avro and Protobuf, and otherwise "json". The first records
+        decide that and "auto", and the choice is saved with the pipeline's state.
+    errors : {"raise", "null", "reject"}, default "raise"
+        As in `Topic.scan`. With "reject" a record that cannot be decoded is a rejected row.
     """
     topic = convert.topic("topic", topic)
     if unit not in (None, "s", "ms", "us", "ns"):
         sentence = f'unit is {unit!r}: it must be "s", "ms", "us" or "ns"'
         raise ValueError(sentence)
-    return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options), unit)
+    options = scan_options(
+        partitions=partitions,
+        columns=columns,
+        key_format=key_format,
+        value_format=value_format,
+        schema=schema,
+        parse_dates=parse_dates,
+        errors=errors,
+    )
+    return Rows(topic, time, millis("before", before), millis("after", after), options, unit)
 
 
-def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **options: Any) -> Table:
+@older_names(value="value_format")
+def table(
+    topic: TopicName,
+    *,
+    key: str = "key",
+    partitions: Numbers | None = None,
+    columns: Sequence[str] | dict[str, str] | None = None,
+    key_format: KeyReading = "binary",
+    value_format: ValueReading | None = None,
+    schema: ReadSchema | None = None,
+    parse_dates: bool = False,
+    errors: Literal["raise", "null"] = "raise",
+) -> Table:
     """Describe an input of a pipeline that has the last row of each key of a topic. A tombstone removes its key.
 
     Parameters
@@ -104,15 +147,24 @@ def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **o
         itself is the record's key in its `key_format`, as in `rows`.
     key_format : str, optional
         The format of the records' keys if they are no text, as in `Topic.scan`: "int64", "schema" and others.
-    **options
+    partitions, columns, value_format, schema, parse_dates, errors
         As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output,
         needs a `schema`.
     """
     topic = convert.topic("topic", topic)
-    if options.get("errors") in ("reject", "column"):
-        sentence = f'errors of table {topic} is {options["errors"]!r}: it must be "raise" or "null"'
+    if str(errors) in ("reject", "column"):
+        sentence = f'errors of table {topic} is {errors!r}: it must be "raise" or "null"'
         raise ValueError(sentence)
-    return Table(topic, key, scan_options({**options, "key": key_format}))
+    options = scan_options(
+        partitions=partitions,
+        columns=columns,
+        key_format=key_format,
+        value_format=value_format,
+        schema=schema,
+        parse_dates=parse_dates,
+        errors=errors,
+    )
+    return Table(topic, key, options)
 
 
 def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> State:

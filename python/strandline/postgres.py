@@ -18,12 +18,13 @@ from strandline._jobs.job import BaseJob
 from strandline._jobs.status import PipelineStatus
 from strandline._optional import needs
 from strandline._postgres.specs import CaptureSpec, SinkSpec
+from strandline._scans.formats import canonical
 
 if TYPE_CHECKING:
     from strandline._postgres.capture import CaptureRunner
     from strandline._postgres.sink import SinkRunner
     from strandline._strandline import Client, Cluster
-    from strandline.typing import CapturedTables, Format, Position, TopicName
+    from strandline.typing import CapturedTables, KeyReading, Position, TopicName
 
 __all__ = ["Capture", "Sink"]
 
@@ -119,9 +120,10 @@ class Sink(BaseJob[PipelineStatus]):
     columns : list of str, or dict of str to str, optional
         The columns to write, as in `Topic.scan`: ``{"user_id": "userId", "at": "timestamp"}``. Other fields are
         ignored, and other columns get their defaults. By default a field without a column stops the sink.
-    key_format : str, default "text"
-        The format of the records' keys, as in `Topic.scan`.
-    value_format : {"json", "schema", "debezium"}, default "json"
+    key_format : str, default "auto"
+        The format of the records' keys, as in `Topic.scan`. "auto" is "schema" if they have one, and otherwise "text".
+    value_format : {"auto", "json", "schema", "debezium"}, default "auto"
+        "auto" is "schema" for Avro and Protobuf, and otherwise "json".
     errors : {"raise", "reject"}, default "raise"
         Whether a record that does not fit stops the sink, or goes to the table `strandline_rejected`.
     start : position, default "earliest"
@@ -142,8 +144,8 @@ class Sink(BaseJob[PipelineStatus]):
         table: str,
         key: str | Sequence[str] | None = None,
         columns: Sequence[str] | Mapping[str, str] | None = None,
-        key_format: Format | Literal["schema"] = "text",
-        value_format: Literal["json", "schema", "debezium"] = "json",
+        key_format: KeyReading = "auto",
+        value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "auto",
         errors: Literal["raise", "reject"] = "raise",
         start: Position = "earliest",
         batch_rows: int = 250_000,
@@ -159,8 +161,8 @@ class Sink(BaseJob[PipelineStatus]):
             table=table,
             key=[] if key is None else _listed(key),
             columns=None if columns is None else dict(columns),
-            key_format="text" if key_format == "utf8" else key_format,
-            value_format=value_format,
+            key_format=canonical(key_format),
+            value_format=canonical(value_format),
             errors=errors,
             start=start,
             batch_rows=int(batch_rows),

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline import _advice
-from strandline._arguments import convert
+from strandline._arguments import older_names
 from strandline._optional import needs
 from strandline._progress import Progress
 from strandline._scans import ends, preview, reading
@@ -264,9 +264,11 @@ class Scan:
         [('AA', 1), ('UA', 2)]
         """
         module = needs("duckdb", "Scan.to_duckdb")
-        dataset = self.dataset()
+        needs("pyarrow.dataset", "Scan.to_duckdb")
         from strandline._scans.arrays import alike_names
+        from strandline._scans.dataset import DuckDataset
 
+        dataset = DuckDataset(reading.for_queries(self._native))
         if alike := next(alike_names(dataset.schema), None):
             warnings.warn(
                 f"DuckDB ignores case, so {alike[1]} means the column {alike[0]}: rename or drop one", stacklevel=2
@@ -322,9 +324,8 @@ class Scan:
         """
         return self._native.count()
 
-    def write_parquet(
-        self, path: PathName | None = None, *, progress: Progress = False, where: PathName | None = None, **options: Any
-    ) -> int:
+    @older_names(where="path")
+    def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Any) -> int:
         """Write the scan to a Parquet file, batch by batch, and return the number of rows.
 
         The file appears only when it is complete: if this fails, an existing file is unchanged.
@@ -335,15 +336,13 @@ class Scan:
             The path of the file.
         progress : bool or callable, default False
             As in `to_batches`.
-        where : path-like, optional
-            Another name for `path`.
         **options
             The options of `pyarrow.parquet.ParquetWriter`.
         """
         needs("pyarrow.parquet", "Scan.write_parquet")
         from strandline._scans.parquet import write
 
-        return write(self._native, convert.either(path=path, where=where), progress, options)
+        return write(self._native, path, progress, options)
 
     def select(self, columns: str | Sequence[str]) -> Scan:
         """Return the same scan with only these of its columns, in this order.

@@ -152,6 +152,43 @@ ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf"]
 """The format in which keys or values are written. All but "json" begin with the id of their schema in a registry."""
 
 
+KeyReading: TypeAlias = Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
+"""The format in which keys are read. "avro", "protobuf" and "json-schema" are other names for "schema"."""
+
+ValueReading: TypeAlias = KeyReading | Literal["debezium"]
+"""The format in which values are read."""
+
+ReadSchema: TypeAlias = ArrowSchema | type[Any] | Mapping[str, Any]
+"""The fields that are read from values: a schema of Arrow, a dict of names and Arrow's types, or a model."""
+
+
+class ReadOptions(TypedDict, total=False):
+    """How the records of a topic become rows, in scans, streams, `sql` and jobs. `Topic.scan` describes each."""
+
+    partitions: Numbers | None
+    columns: Sequence[str] | dict[str, str] | None
+    key_format: KeyReading
+    value_format: ValueReading
+    schema: ReadSchema | None
+    parse_dates: bool
+    errors: Literal["raise", "null", "column"]
+
+
+class ScanOptions(ReadOptions, total=False):
+    """The keywords of `Topic.scan`, for its short forms such as `Topic.head`."""
+
+    start: Position
+    end: Position
+    headers: bool
+    binary: Literal["auto", "view", "large", "small"]
+    batch_rows: int | None
+    limit: int | None
+    isolation_level: Literal["read_committed", "read_uncommitted"]
+    read_to_end: bool
+    tombstones: str | None
+    strict: bool
+
+
 class ArrowStream(Protocol):
     """A table: a frame of pandas or polars, a table of pyarrow, a relation of DuckDB, or a `Scan`."""
 
@@ -215,8 +252,8 @@ class SinkOptions(_Target, total=False):
 
     key: str | Sequence[str] | None
     columns: Sequence[str] | Mapping[str, str] | None
-    key_format: Format | Literal["schema"]
-    value_format: Literal["json", "schema", "debezium"]
+    key_format: KeyReading
+    value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"]
     errors: Literal["raise", "reject"]
     start: Position
     batch_rows: int
@@ -250,6 +287,7 @@ __all__ = [
     "FrameKind",
     "Headers",
     "Input",
+    "KeyReading",
     "Mask",
     "MirrorOptions",
     "Model",
@@ -267,7 +305,10 @@ __all__ = [
     "PipelineOptions",
     "Position",
     "ProtobufMessage",
+    "ReadOptions",
+    "ReadSchema",
     "RebalanceCallback",
+    "ScanOptions",
     "Schema",
     "Settings",
     "SinkOptions",
@@ -275,4 +316,5 @@ __all__ = [
     "TopicName",
     "Topics",
     "ValueFormat",
+    "ValueReading",
 ]

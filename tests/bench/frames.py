@@ -65,17 +65,17 @@ def measure(cluster: sl.Cluster, folder: Path, name: str, frame: pl.DataFrame, t
 
     topic = cluster.create_topic(name, num_partitions=4)
     send(name)
-    assert topic.to_polars(value="json")[two[1]].sum() == frame[two[1]].sum()
+    assert topic.to_polars(value_format="json")[two[1]].sum() == frame[two[1]].sum()
     yield row(
         f"{frame.height:,} {name}, {path.stat().st_size / 1e6:.0f} MB, to polars",
-        lambda: topic.to_polars(value="json"),
+        lambda: topic.to_polars(value_format="json"),
         polars=lambda: pl.read_ndjson(path),
         DuckDB=lambda: duckdb.read_json(str(path)).to_arrow_table(),
         pyarrow=lambda: pyarrow.json.read_json(path),
     )
     yield row(
         "the same, two columns",
-        lambda: topic.to_polars(value="json", columns=two),
+        lambda: topic.to_polars(value_format="json", columns=two),
         polars=lambda: pl.scan_ndjson(path).select(two).collect(),
         DuckDB=lambda: duckdb.read_json(str(path)).select(*two).to_arrow_table(),
     )

@@ -6,6 +6,7 @@ import hashlib
 import itertools
 import json
 import warnings
+from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._pipelines.fields import concat
-from strandline._pipelines.lanes import TIME, between
+from strandline._pipelines.lanes import NEVER, TIME, between
+from strandline._pipelines.memory import replayed
 from strandline._pipelines.windows import Call, moments
 from strandline._scans.arrays import has, row_numbers
 from strandline._sending.frames import written
@@ -21,12 +23,16 @@ from strandline._sending.frames import written
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from strandline._pipelines.memory import Memory
     from strandline._pipelines.query import Query
     from strandline._pipelines.specs import Spec
 
 Tables = dict[str, pa.Table]
 # A run checks a query until a call of so many rows has passed.
 ENOUGH = 1000
+# The largest number of rows of other keys with which a run tries a query.
+_HIDDEN_ROWS = 100_000
+_ONLY_OWN_KEYS = "a call gets only the keys of its rows if each input has columns with the names of the state's key"
 _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_dictionary,
@@ -78,8 +84,12 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
                 _warn_of_order(spec, topic, one, other)
                 continue
             problem = f"other values of {column!r} in {count} slices than at once"
-        advice = "group by window_start" if spec.window else "aggregates need a window"
-        advice = "each result must take the state into account" if spec.states else advice
+        advice = (
+            "group by window_start"
+            if spec.window
+            else "aggregates need a window, and lag or a running total needs sl.state"
+        )
+        advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
         others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
         sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
         return f"{sentence}: {advice}; {others}"
@@ -153,17 +163,25 @@ class Trial:
         self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
         # The number of rows of the largest call that has passed.
         self._passed = saved[1] if saved and saved[0] == self._digest else 0
+        # The same for each input, among the calls of this run that were tried with the hidden rows of the states.
+        self._passed_with_hidden = Counter[str]()
         self._has_warned = False
         self._earlier: Call | None = None
+        # A function with a state may count on getting each row once. It is tried only if it joins several inputs.
+        is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
+        self._may_repeat = not query.has_side_effects and not is_plain_state
 
     def state(self) -> list[Any]:
         """Return the state as plain values."""
         return [self._digest, 0 if self._has_warned else self._passed]
 
-    def check(self, call: Call, results: Tables, run: Callable[[Call], Tables]) -> None:
-        """Check a call if it is much larger than those that have passed. A query without results is not run again."""
+    def check(self, call: Call, results: Tables, empty: Tables, run: Callable[[Call, Tables], Tables]) -> None:
+        """Check a call if it is much larger than those that have passed. A query without results is not run again.
+
+        `run` takes a call and the rows of each state.
+        """
         spec, whole = self.query.spec, call
-        if self._has_warned or self._passed >= ENOUGH or not results or self.query.has_side_effects or spec.states:
+        if self._has_warned or self._passed >= ENOUGH or not results or not self._may_repeat:
             return
         if spec.grid is None and spec.sql is not None:
             # Rows that arrive one by one show an aggregate only together.
@@ -173,17 +191,80 @@ class Trial:
         if whole.count < min(ENOUGH, max(2, 4 * self._passed)):
             return
         count, whole = whole.count, _thinned(spec, whole)
-        if len(pieces := slices(self.query, whole, 2)) < 2:
+        # The order of the inputs' rows matters to a state, so its slices keep that order.
+        pieces = _halves(spec, whole) if spec.states and spec.grid is None else slices(self.query, whole, 2)
+        if len(pieces) < 2:
             return
+
+        def compared() -> str | None:
+            if spec.states:
+                return dependence(spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)])
+            at_once = results if whole is call else run(whole, {})
+            return dependence(spec, at_once, 2, (run(piece, {}) for piece in pieces))
+
+        self._passed = count
+        self._warn(compared)
+
+    def check_hidden(self, call: Call, empty: Tables, memory: Memory, run: Callable[[Call, Tables], Tables]) -> None:
+        """Check that the rows of other keys, which a call does not get from its states, change none of its results."""
+        spec = self.query.spec
+        if self._has_warned or not spec.states or not self._may_repeat:
+            return
+        counts = {name: min(ENOUGH, sum(map(len, tables))) for name, tables in call.rows.items()}
+        if all(count <= 4 * self._passed_with_hidden[name] for name, count in counts.items()):
+            return
+
+        def compared() -> str | None:
+            some = _thinned(spec, call)
+            given, shown = memory.with_hidden_rows(some, empty, _HIDDEN_ROWS)
+            hiding = [name for name in given if len(given[name]) < len(shown[name])]
+            if not hiding or not _lacks_rows(spec, run(some, given), run(some, shown)):
+                return None
+            # A query with the time or with random numbers never gives the same rows twice.
+            if _lacks_rows(spec, run(some, given), run(some, given)):
+                return None
+            problem = f"gives other results with all rows of state {hiding[0]!r} than with those that a call gets"
+            return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so give that key another name"
+
+        # An empty state hides nothing yet.
+        if any(map(len, memory.rows.values())):
+            self._passed_with_hidden |= Counter(counts)
+            self._warn(compared)
+
+    def _warn(self, compared: Callable[[], str | None]) -> None:
+        """Warn of the problem that a comparison finds, if there is one."""
         try:
-            sentence = dependence(spec, results if whole is call else run(whole), len(pieces), map(run, pieces))
+            sentence = compared()
         except Warning:
             raise
-        except Exception as error:  # the query has worked on the call itself
-            sentence = f"the query of pipeline {spec.name!r} fails on a part of its rows: {error!r}"
-        self._passed, self._has_warned = count, sentence is not None
+        except Exception as error:  # the call itself shows whether the query works
+            sentence = f"the query of pipeline {self.query.spec.name!r} fails on a part of its rows: {error!r}"
+        self._has_warned = sentence is not None
         if sentence is not None:
             warnings.warn(sentence, stacklevel=1)
+
+
+def _halves(spec: Spec, call: Call) -> list[Call]:
+    """Cut a call without a window between two ranks. Return no halves if all its rows have the same rank."""
+    tables = [table for its in call.rows.values() for table in its]
+    ranks = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
+    if len(ranks) < 2:
+        return []
+    middle = ranks[len(ranks) // 2].as_py()
+    return [call.part(spec, NEVER, middle), call.part(spec, middle, -NEVER)]
+
+
+def _lacks_rows(spec: Spec, results: Tables, others: Tables) -> bool:
+    """Return whether `results` has a row for a topic that `others` lacks. Sums may differ in their last digits."""
+
+    def rows(table: pa.Table | None) -> set[str]:
+        found = set()
+        for row in [] if table is None else table.to_pylist():
+            found.add(repr([f"{cell:.6g}" if isinstance(cell, float) else cell for cell in row.values()]))
+        return found
+
+    topics = [topic for topic in results if topic not in spec.states or topic == spec.output]
+    return any(not rows(results[topic]) <= rows(others.get(topic)) for topic in topics)
 
 
 def _joined(tables: list[pa.Table]) -> list[pa.Table]:

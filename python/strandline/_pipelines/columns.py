@@ -14,6 +14,7 @@ from strandline._pipelines.keyed import as_bytes, identities
 from strandline._pipelines.lanes import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.times import is_text, is_time, millis_of, parse_times
+from strandline._scans.hints import MOVED_COLUMNS
 
 if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
@@ -49,7 +50,8 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
     def needed(column: str, purpose: str) -> str | None:
         if (found := _found(table, column)) is None and not lacks_fields:
             known = ", ".join(visible(table).column_names)
-            raise PipelineError(f"input {name!r} has no column {column!r} {purpose}: its columns are {known}")
+            problem = f"input {name!r} has no column {column!r} {purpose}"
+            raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
         return found
 
     given = spec.rows.get(name) or spec.tables[name]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -29,7 +30,7 @@ from strandline._pipelines.fields import (
 from strandline._pipelines.lanes import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline._pipelines.watermarks import Upstream, topic_of
-from strandline._scans import reading
+from strandline._scans import formats, reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -71,6 +72,15 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
     return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
 
 
+def _sides(ranges: Ranges) -> list[dict[int, int]]:
+    """Return the start and the end of a scan."""
+    return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
+
+
+def _saved_format(saved: dict[str, Any], part: str) -> str | None:
+    return formats.canonical(saved[part]) if part in saved else None
+
+
 def _loaded(text: str | None) -> pa.Schema | None:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
 
@@ -96,19 +106,23 @@ class Reader:
         self.partitions = self.options.pop("partitions", None)
         chosen = self.options.pop("columns", None)
         self.wants_headers = "headers" in (chosen or {}).values()
+        saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A table is read from its beginning at each start, so its topic may be another one.
-        saved = (
-            saved if saved and saved["topic"] == self.input.topic and saved["value"] == self.options["value"] else {}
-        )
         self._saved_id: str | None = saved.get("id") if name in spec.rows else None
         # `None` until the first scan.
         self.lineage: Lineage | None = None
         given = self.options.pop("schema", None)
+        self._is_declared = given is not None
+        # The parts of the records whose format is left to them, and those of them that have not decided yet.
+        self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
+        self._open: set[str] = set()
+        self._continue_formats(saved)
+        has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
+        if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
+            saved = {}
         self.fields = _loaded(saved.get("fields")) if given is None else pa.schema(given)
         # The fields of the first sample.
         self._fixed = (_loaded(saved.get("fixed")) if given is None else None) or self.fields
-        self._has_fields = self.options["value"] in ("json", "schema", "debezium")
-        self._infers = self.options["value"] == "json" and given is None
         self._empty: pa.Table | None = None
         main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
         # The columns that the input names, and whether it needs no others.
@@ -124,12 +138,58 @@ class Reader:
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
 
+    def _continue_formats(self, saved: dict[str, Any]) -> None:
+        """Take the formats that records have decided in an earlier run. Until they do, stand-ins serve."""
+        for part in self._chosen:
+            found = _saved_format(saved, part)
+            is_decided = part in saved.get("decided", ())
+            if self.options[f"{part}_format"] is None:
+                has_inferred = bool(saved.get("fields")) and not self._is_declared
+                is_decided = found in ("json", "schema") and (is_decided or has_inferred)
+            if not is_decided:
+                self._open.add(part)
+                found = "json" if part == "value" else "binary"
+            self.options[f"{part}_format"] = found
+
+    def _choose_formats(self, ranges: Ranges | None = None) -> None:
+        """Let the records at these offsets, or a sample of the whole topic, decide the formats that are open."""
+        scan = partial(self.topic.scan, partitions=self.partitions)
+        if ranges is not None:
+            scan = partial(self.topic.scan, *_sides(ranges), partitions=sorted(ranges))
+        for part in sorted(self._open):
+            if self.input.options[f"{part}_format"] is None:
+                found = formats.of_fields(scan, reads_all=ranges is not None)
+            else:
+                found = formats.of_auto(scan, part, self.options["errors"])
+            if found is None:
+                continue
+            if part == "value" and found in ("text", "binary"):
+                if self._is_declared:
+                    found = "json"
+                else:
+                    sentence = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
+                    LOG.warning(sentence, self.spec.name, self.input.topic, found)
+            self.options[f"{part}_format"] = found
+            self._open.remove(part)
+            self._empty = None
+
+    @property
+    def _has_fields(self) -> bool:
+        return self.options["value_format"] in ("json", "schema", "debezium")
+
+    @property
+    def _infers(self) -> bool:
+        return self.options["value_format"] == "json" and not self._is_declared
+
     def state(self) -> dict[str, Any]:
         """Return what stays the same after a restart."""
         return {
             "topic": self.input.topic,
             "id": self._saved_id,
-            "value": self.options["value"],
+            "key": self.options["key_format"],
+            "value": self.options["value_format"],
+            "decided": sorted(self._chosen - self._open),
+            "dates": self.options["parse_dates"],
             "fields": _saved(self.fields),
             "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
             "fractions": self._takes_fractions,
@@ -140,9 +200,11 @@ class Reader:
         """Whether the columns of the input are known."""
         return self.fields is not None or not self._has_fields
 
-    def bounds(self, start: Any = "earliest", end: Any = "latest", isolation: str = "read_committed") -> Ranges:
+    def bounds(self, start: Any = "earliest", end: Any = "latest", isolation_level: str = "read_committed") -> Ranges:
         """Return the offsets between two positions, by partition."""
-        scan = self.topic.scan(start, end, partitions=self.partitions, columns=["offset"], isolation=isolation)
+        scan = self.topic.scan(
+            start, end, partitions=self.partitions, columns=["offset"], isolation_level=isolation_level
+        )
         return self._checked(scan).ranges
 
     def _checked(self, scan: Scan) -> Scan:
@@ -159,7 +221,7 @@ class Reader:
         return scan
 
     def _scan(self, ranges: Ranges, **options: Any) -> Scan:
-        start, end = ({partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1))
+        start, end = _sides(ranges)
         options |= {"tombstones": TOMBSTONE if isinstance(self.input, Table) else None, "headers": self.wants_headers}
         scan = self._checked(self.topic.scan(start, end, partitions=sorted(ranges), **self.options | options))
         for partition, (first, last) in ranges.items():
@@ -169,7 +231,7 @@ class Reader:
 
     def _begin(self) -> None:
         """Take the first fields from a sample of the whole topic. Search all records for a named one that it lacks."""
-        if not self.has_columns:
+        if not self.has_columns and "value" not in self._open:
             # If no value gives columns, reading the records applies `errors=` to them.
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)
@@ -185,9 +247,11 @@ class Reader:
     def search(self) -> bool:
         """Add the fields of all records of the topic. Return whether the columns have changed."""
         known = self.fields
+        if "value" in self._open:
+            return False
         if self._infers and known is not None:
             self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native)
-        elif self._has_fields and self.options["value"] != "json":
+        elif self._has_fields and self.options["value_format"] != "json":
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
                 self._with_known_fields(self._without_errors(_table(scan)))
@@ -278,7 +342,9 @@ class Reader:
     def _warn_of_texts(self, names: set[str]) -> None:
         for name in sorted(names - self._mixed):
             found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
-            quotes = "" if self.options["value"] == "json" else ', in which a string such as "5" may keep its quotes'
+            quotes = (
+                "" if self.options["value_format"] == "json" else ', in which a string such as "5" may keep its quotes'
+            )
             LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
         self._mixed |= names
 
@@ -290,6 +356,7 @@ class Reader:
     def empty(self) -> pa.Table:
         """Return the columns of the input, without rows."""
         if self._empty is None:
+            self._choose_formats()
             self._begin()
             if not self.has_columns:
                 sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
@@ -299,9 +366,11 @@ class Reader:
 
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows at these offsets."""
+        self._choose_formats()
+        self._choose_formats(ranges)
         self._begin()
         try:
-            table = self._json(ranges) if self.options["value"] == "json" else self._records(ranges)
+            table = self._json(ranges) if self.options["value_format"] == "json" else self._records(ranges)
         except errors.InvalidRecordError as error:
             raise self._unreadable(error) from error
         own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
@@ -310,7 +379,7 @@ class Reader:
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
             own[ERROR] = pc.binary_join_element_wise("undecodable", reasons, ": ")
         table = self._without_errors(table)
-        if self.options["value"] != "json" and self._has_fields:
+        if self.options["value_format"] != "json" and self._has_fields:
             table = self._with_known_fields(table)
         if isinstance(self.input, Table):
             own[KEY] = table["key"]
@@ -344,7 +413,7 @@ class Reader:
             if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise
             # A wrong argument fails again here. Otherwise no value of the sample has a schema.
-            table = self._scan(ranges, value="binary").to_pyarrow()
+            table = self._scan(ranges, value_format="binary").to_pyarrow()
             if sum(end - start for start, end in ranges.values()) > _SAMPLE:
                 starts = [
                     (index, at, end) for index, (start, end) in ranges.items() for at in range(start, end, _SAMPLE)
@@ -370,7 +439,7 @@ class Reader:
         if self.options["errors"] != "column":
             return table
         table = table.drop_columns("error")
-        if self.options["value"] != "json":
+        if self.options["value_format"] != "json":
             return table.rename_columns(["error" if it == "value.error" else it for it in table.column_names])
         names = iter(self.field_columns().names)
         return table.rename_columns([it if it in OF_RECORDS else next(names) for it in table.column_names])
@@ -418,7 +487,7 @@ class WatermarkReader:
         if self._is_denied:
             return True
         try:
-            written = self.topic.scan(columns=["offset"], isolation="read_uncommitted")
+            written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
             if (found := topic_id(written)) != self._id:
                 self.upstream, self._id, self._next = Upstream(self.upstream.column), found, 0
             self.exists, (first, end) = True, written.ranges[0]

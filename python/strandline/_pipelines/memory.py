@@ -7,12 +7,14 @@ start of its window or the end of its session. A call is cut wherever a key expi
 from __future__ import annotations
 
 import warnings
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._pipelines.fields import concat
 from strandline._pipelines.keyed import KeyedRows, identities
 from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE, visible
 from strandline._pipelines.specs import PipelineError
@@ -20,7 +22,7 @@ from strandline._pipelines.times import cast
 from strandline._pipelines.windows import moments
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
@@ -62,6 +64,19 @@ class Memory:
             result = results.get(name) if name == self.spec.output else results.pop(name, None)
             self._apply(name, call, rows, spans, result)
         return results
+
+    def with_hidden_rows(self, call: Call, empty: Tables, most: int) -> tuple[Tables, Tables]:
+        """Return the rows that a call gets, and the same with up to `most` rows of other keys in each state."""
+        given, shown = {}, {}
+        for name, state in self.rows.items():
+            given[name] = self._given(name, call, empty)[0]
+            shown[name] = given[name]
+            if self._is_keyed(name, empty):
+                seen, others = self._seen(name, call), state.get()[:most]
+                is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
+                is_expired = state.is_expired(others, pc.max(seen[TIME]))
+                shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
+        return given, shown
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""
@@ -139,6 +154,16 @@ class Memory:
             sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not get"
             advice = "a call gets only the keys of its rows, so give a key that the query computes another name"
             warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+
+
+def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
+    """Return the results of calls that begin with an empty state, and the state after them."""
+    memory, parts = Memory(spec), dict[str, list[pa.Table]]()
+    for call in calls:
+        for piece in memory.pieces(call, empty):
+            for topic, table in memory.call(piece, empty, partial(run, piece)).items():
+                parts.setdefault(topic, []).append(table)
+    return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
 
 
 def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:

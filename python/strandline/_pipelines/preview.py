@@ -22,14 +22,14 @@ from strandline._pipelines.inputs import (
     watermark_readers,
 )
 from strandline._pipelines.lanes import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
-from strandline._pipelines.memory import Memory
+from strandline._pipelines.memory import replayed
 from strandline._pipelines.merge import ranked
 from strandline._pipelines.query import mistakes, to_table
 from strandline._pipelines.sessions import windows_of
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.tables import KeptTable
-from strandline._pipelines.times import cast, is_text, parse_times
+from strandline._pipelines.times import as_dates, cast, is_text, parse_times
 from strandline._pipelines.windows import Call, Start
 from strandline._pipelines.writer import FORMAT
 from strandline._scans.arrays import row_numbers
@@ -90,8 +90,10 @@ def _table(reader: Reader) -> pa.Table:
             raise
     # Any topic has the columns of records.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
-    key = reader.options["key"] if reader.options["key"] != "schema" else "binary"
-    records = other.scan("latest", key=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
+    key = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
+    records = (
+        other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
+    )
     own = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
     return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
 
@@ -111,7 +113,12 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
     main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
     named = {main, *(options.get("columns") or {}).values()}
-    fields = pa.schema(options["schema"]) if options.get("schema") is not None and options["value"] == "json" else None
+    is_json = options["value_format"] in (None, "auto", "json")
+    fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
+    if options["parse_dates"] and is_json and fields is None:
+        for at, column in enumerate(table.column_names):
+            if column not in OF_RECORDS and (dates := as_dates(table[at])) is not None:
+                table = table.set_column(at, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
     for column in OF_RECORDS:
         # The frame's column is a field, if the input names that.
@@ -174,13 +181,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
 
     def run(*calls: Call) -> Tables:
-        """Return the results of calls that begin with an empty state, and the state after them."""
-        memory, parts = Memory(spec), dict[str, list[pa.Table]]()
-        for piece in (it for call in calls for it in memory.pieces(call, empty)):
-            results = memory.call(piece, empty, lambda state, it=piece: query(it, empty, inputs.tables | state))  # type: ignore[misc]
-            for topic, table in results.items():
-                parts.setdefault(topic, []).append(table)
-        return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
+        return replayed(spec, calls, empty, lambda piece, state: query(piece, empty, inputs.tables | state))
 
     try:
         results = run(whole)

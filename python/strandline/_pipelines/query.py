@@ -6,6 +6,7 @@ import inspect
 import logging
 import re
 import sys
+import warnings
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -19,13 +20,14 @@ import pyarrow.compute as pc
 from strandline._optional import needs
 from strandline._pipelines import untyped
 from strandline._pipelines.duck import durations, for_sql, of_relation
-from strandline._pipelines.fields import concat
+from strandline._pipelines.fields import at_path, concat
 from strandline._pipelines.lanes import END, EXACT, OWN, START, TIME, floor, visible
 from strandline._pipelines.outputs import with_placeholders
-from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.specs import OF_RECORDS, PipelineError
 from strandline._pipelines.sql import parsed
-from strandline._pipelines.times import millis_of
+from strandline._pipelines.times import as_dates, millis_of
 from strandline._pipelines.windows import in_their_windows
+from strandline._scans import hints
 from strandline._scans.arrays import has
 from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
@@ -144,6 +146,8 @@ class Query:
         # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
         self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
+        # The columns that each statement compares with a text, until an input shows whether they have times.
+        self._compared: dict[str, set[Path]] = {}
         # The types that DuckDB gave the columns of each result of the SQL, by topic and column.
         self.sql_types: dict[str, dict[str, Any]] = {}
         for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
@@ -363,10 +367,27 @@ class Query:
     def _select(self, topic: str, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
             self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
+        self._warn_of_times_as_text(query, inputs)
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
         return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
+
+    def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
+        """Warn once of each inferred field of JSON that has times as text, and that a query compares with a text."""
+        if query not in self._compared:
+            self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
+        for name in [*self.spec.rows, *self.spec.tables]:
+            given = self.spec.rows.get(name) or self.spec.tables[name]
+            is_json = given.options["value_format"] in (None, "auto", "json")
+            if not is_json or given.options["schema"] is not None or given.options["parse_dates"]:
+                continue
+            for compared in sorted(self._compared[query]):
+                cells = _column_at(inputs[name], compared)
+                if cells is not None and cells.null_count < len(cells):
+                    self._compared[query].remove(compared)
+                    if as_dates(cells.drop_null()[:1000]) is not None:
+                        warnings.warn(hints.compared_as_text(".".join(compared), given.topic), stacklevel=1)
 
     def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by its times, so that its order does not depend on how many windows a call has."""
@@ -381,6 +402,15 @@ class Query:
             first = _renamed_time(table, stamps, call, grid, is_ordered)[:1]
         columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
         return table.sort_by(_ascending(columns)) if columns else table
+
+
+def _column_at(table: pa.Table, name: Path) -> Any:
+    """Return the field of the values that a name in SQL means, which may begin with that of its table."""
+    columns = {it.lower(): it for it in table.column_names if it not in OF_RECORDS}
+    for first, *inner in filter(None, (name, name[1:])):
+        if first in columns:
+            return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]
+    return None
 
 
 def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:

@@ -13,6 +13,7 @@ from strandline._jobs.identity import JobId
 from strandline._jobs.topics import OF_RECORDS as OF_RECORDS
 from strandline._pipelines.grid import DAY, Grid
 from strandline._pipelines.sql import Sql, of_all
+from strandline._scans.formats import canonical
 from strandline._schemas import for_scan, is_by_topic
 from strandline.errors import PipelineError as PipelineError
 
@@ -20,8 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     import pyarrow as pa
-
-_OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
@@ -71,23 +70,15 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
     return {"grid": Grid(step), "overlap": grid.size - step}
 
 
-def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Check the options of an input, and add the defaults."""
-    options = dict(options)
-    for part in ("key", "value"):
-        given = convert.either(**{name: options.pop(name, None) for name in (f"{part}_format", part)})
-        if given is not None:
-            # A saved state has this spelling.
-            options[part] = "utf8" if given == "text" else given
-    if unknown := [name for name in options if name not in _OPTIONS]:
-        known = "partitions, columns, key_format, value_format, schema, errors"
-        sentence = f"{unknown[0]} is no option of an input: those of scan are {known}"
-        raise TypeError(sentence)
-    errors = options.get("errors", "raise")
+def scan_options(**options: Any) -> dict[str, Any]:
+    """Check the `ReadOptions` of an input, and return them as its scans take them. `None` leaves a format open."""
+    errors = options["errors"]
     if errors not in ("raise", "null", "reject", "column"):
         sentence = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
         raise ValueError(sentence)
-    checked = {"value": "json", **options, "errors": "column" if errors == "reject" else errors}
+    checked = {**options, "errors": "column" if errors == "reject" else errors}
+    for name in ("key_format", "value_format"):
+        checked[name] = options[name] and canonical(options[name])
     if (columns := options.get("columns")) is not None:
         names = [columns] if isinstance(columns, str) else columns
         checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
@@ -328,12 +319,7 @@ class Spec:
         """Return the first input that reads the same records as this one, and so rejects the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
-            return [
-                rows.topic,
-                rows.time_source,
-                rows.unit,
-                *(rows.options.get(it) for it in _OPTIONS if it != "columns"),
-            ]
+            return [rows.topic, rows.time_source, rows.unit, rows.options | {"columns": None}]
 
         return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name]))
 

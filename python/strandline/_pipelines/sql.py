@@ -68,12 +68,9 @@ def of_all(texts: Iterable[str]) -> Sql:
 
 def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
     """Yield the position in bytes and the text of each name and keyword."""
-    data = text.encode()
-    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
-        if kind.name in ("identifier", "keyword"):
-            # Some versions of DuckDB have no tokens for comments, so a comment may follow.
-            word = data[start:end].decode().lower()
-            yield start, word.split('"')[1] if word.startswith('"') else word.replace("--", "/").split("/")[0].strip()
+    for token in syntax.tokens(duckdb, text):
+        if token.is_word:
+            yield token.start, token.text.lower()
 
 
 def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import re
 import warnings
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow.compute as pc
@@ -281,7 +280,7 @@ class Steps:
         candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
         watermarks: dict[Key, int] = {}
         for name in {name for name, _ in candidates}:
-            found = self.readers[name].bounds(isolation="read_uncommitted")
+            found = self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
             if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
@@ -325,16 +324,25 @@ class Steps:
     def _results_of_piece(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
-        run = partial(self.runner.query, empty=empty, tables=tables)
+
+        def run(piece: Call, state: dict[str, pa.Table]) -> dict[str, pa.Table]:
+            return self.runner.query(piece, empty, tables | state)
+
+        def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
+            found = run(call, state)
+            # The results are not in the state yet.
+            self.trial.check_hidden(call, empty, self.memory, run)
+            return found
+
         try:
-            if NO_TOPIC in (results := self.memory.call(call, empty, lambda state: run(call, tables=tables | state))):
+            if NO_TOPIC in (results := self.memory.call(call, empty, run_checked)):
                 raise self.spec.needs_output()
         except BaseException as error:
             if isinstance(error, mistakes()) and search_all(self.readers.values()):
                 return self._results_of_piece(call, whereabouts)
             error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
-        self.trial.check(call, results, run)
+        self.trial.check(call, results, empty, run)
         self.origin, self.has_tried_query = None, True
         return [(topic, table) for topic, table in results.items() if table.num_rows]
 

@@ -35,6 +35,21 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
     return cells.cast(kind)
 
 
+def as_dates(cells: Any) -> Any:
+    """Return a column of texts in ISO 8601 as dates or timestamps, as `parse_dates` does; `None` for any other."""
+    if not is_text(cells.type):
+        return None
+    texts = cells.cast(pa.large_string())
+    first = texts.drop_null()[:1]
+    stamps = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
+    for kind in [pa.date32(), *stamps] if len(first) else ():
+        # One text shows the form, because a cast that fails for all of them is slow.
+        with suppress(pa.ArrowInvalid):
+            first.cast(kind)
+            return texts.cast(kind)
+    return None
+
+
 def is_time(kind: pa.DataType) -> bool:
     """Return whether `millis_of` takes a column of this type."""
     kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)

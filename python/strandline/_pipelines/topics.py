@@ -140,7 +140,7 @@ def open_output(writer: StepWriter, topic: str, saved: Mark | None) -> Mark | No
     if problem is not None:
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None
-    scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation="read_uncommitted"))
+    scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
     began = writer.once_known(lambda: client.topic(marks).latest_offsets()[0])
     lineage = lineage_of(client, scan)
     # After a failover, the offsets of the saved mark may have other records.

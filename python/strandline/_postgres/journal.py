@@ -188,7 +188,7 @@ class Journal:
         self.settle(topic)
         scan, options = self.client.topic(topic).scan, {"columns": ["key", "value"], "batch_rows": 8192}
         scans = [scan(**options)] + [
-            scan({at: first}, {at: end}, partitions=[at], isolation="read_uncommitted", **options)
+            scan({at: first}, {at: end}, partitions=[at], isolation_level="read_uncommitted", **options)
             for at, (first, end) in self._open.get(topic, {}).items()
         ]
         with closing(Keys()) as keys:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -12,6 +13,7 @@ import pyarrow.compute as pc
 from strandline._jobs.topics import OF_RECORDS
 from strandline._postgres.database import quoted
 from strandline._postgres.target import BYTEA, TIMESTAMP, TIMESTAMPTZ
+from strandline._scans import formats
 from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
@@ -45,6 +47,16 @@ def _texts(column: pa.Array) -> pa.Array:
     return pa.array(map(_text, column.to_pylist()), pa.string())
 
 
+def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
+    """Return a sink with the formats that the records of a step decide in place of "auto"."""
+    if spec.value_format == "auto" and (found := formats.of_fields(scan, reads_all=True)):
+        spec = replace(spec, value_format=found)
+    uses_keys = bool(spec.key) or "key" in (spec.columns or {}).values()
+    if spec.key_format == "auto" and uses_keys and (found := formats.of_auto(scan, "key")):
+        spec = replace(spec, key_format="schema" if found == "schema" else "text")
+    return spec
+
+
 class Reader:
     """Reads rows for a table.
 
@@ -54,7 +66,11 @@ class Reader:
 
     def __init__(self, spec: SinkSpec, target: Target, scan: Callable[..., Scan]) -> None:
         """Create it. `scan` takes ranges and the options of `Topic.scan`."""
-        self.spec, self.target, self.scan = spec, target, scan
+        # A key in JSON is parsed from its text.
+        key_format = "text" if spec.key_format in ("auto", "json") else spec.key_format
+        value_format = "json" if spec.value_format == "auto" else spec.value_format
+        self.spec = replace(spec, key_format=key_format, value_format=value_format)
+        self.target, self.scan = target, scan
         # What each column gets: a column of the record, or `value.` and a field.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
         self.sources = {

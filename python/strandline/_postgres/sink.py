@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import psycopg
@@ -23,7 +24,7 @@ from strandline._jobs.origins import Lineage, lineage_of, lineage_of_topic, topi
 from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
 from strandline._postgres import target as targets
 from strandline._postgres.database import DatabaseRunner, end_other_backends, one, quoted, reason, table_name
-from strandline._postgres.rows import Reader
+from strandline._postgres.rows import Reader, with_formats
 from strandline.errors import JobError, PipelineError
 from strandline.types import TopicPartition
 
@@ -231,7 +232,9 @@ class SinkRunner(DatabaseRunner):
         kept = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000
         for partition, (first, _) in unread.items() if time.time() > self._unread_since + kept else ():
             # The topic may have been quiet for most of that time, which a young record at the saved offset shows.
-            scan = self._scan({partition: (first, first + 1)}, columns=["timestamp"], isolation="read_uncommitted")
+            scan = self._scan(
+                {partition: (first, first + 1)}, columns=["timestamp"], isolation_level="read_uncommitted"
+            )
             times = scan.to_pyarrow()["timestamp"].cast(pa.int64()).to_pylist()
             if not times or (times[0] or 0) / 1000 + kept < time.time():
                 problem = f"it lags by more than min.compaction.lag.ms and delete.retention.ms of {self.spec.topic}"
@@ -244,6 +247,7 @@ class SinkRunner(DatabaseRunner):
         ranges = {
             at: (first, min(end, first + share)) for at, (first, end) in [*unread.items()][: self.spec.batch_rows]
         }
+        self.spec = with_formats(self.spec, partial(self._scan, ranges))
         rows, count, ends = Reader(self.spec, target, self._scan).read(ranges)
         offsets = self._offsets | ends
         is_reached = all(offsets.get(partition, 0) >= end for partition, end in milestone[1].items())

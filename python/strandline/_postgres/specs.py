@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-_KEY_FORMATS = ("text", "binary", "schema", "int16", "int32", "int64", "float32", "float64")
+_KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "int64", "float32", "float64")
 
 
 def _refuse(job: str, problems: list[tuple[bool, str]]) -> None:
@@ -36,8 +36,8 @@ class SinkSpec:
         problems = [
             (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
             (
-                self.value_format not in ("json", "schema", "debezium"),
-                f'value_format is {self.value_format!r}: it must be "json", "schema" or "debezium"',
+                self.value_format not in ("auto", "json", "schema", "debezium"),
+                f'value_format is {self.value_format!r}: it must be "auto", "json", "schema" or "debezium"',
             ),
             (
                 self.key_format not in _KEY_FORMATS,

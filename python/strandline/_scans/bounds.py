@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 # A comparison: the column's name, the operator, and the constant.
 Comparison = tuple[str, str, int]
 
-_MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "=="}
+MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "=="}
+# The last millisecond of the year 9999.
+_LAST_TIME = 253_402_300_799_999
 
 
 @dataclass
@@ -61,8 +63,11 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
         if (low is None or partition >= low) and (high is None or partition <= high)
     }
     narrowed = scan.within([(partition, start, end) for partition, (start, end) in ranges.items() if start < end])
-    since = bounds.least.get("timestamp")
-    return narrowed if since is None else narrowed.since(since)
+    since = bounds.least.get("timestamp", 0)
+    if since > 0:
+        narrowed = narrowed.since(min(since, _LAST_TIME))
+    until = bounds.greatest.get("timestamp", _LAST_TIME)
+    return narrowed.mostly_before(max(until, 0) + 1) if until < _LAST_TIME else narrowed
 
 
 def of_polars(predicate: pl.Expr) -> Iterator[Comparison]:
@@ -90,7 +95,7 @@ def _of_tree(tree: Any) -> Iterator[Comparison]:
         case {"BinaryExpr": {"left": {"Literal": literal}, "op": str(op), "right": {"Column": str(name)}}}:
             value = _polars_constant(literal)
             if op in _POLARS and value is not None:
-                yield name, _MIRRORED[_POLARS[op]], value
+                yield name, MIRRORED[_POLARS[op]], value
         case _:
             return
 

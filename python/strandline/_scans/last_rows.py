@@ -1,4 +1,4 @@
-"""The last row of each key: the one rule of `Topic.latest` and of the tables of pipelines.
+"""The last row of each key, for the tables of pipelines. `src/tables/scan/last_records.rs` has the same rule.
 
 In a partition the last row counts. If a key is in several partitions, the newest timestamp among their last rows
 decides, and then the greater partition. A tombstone removes its key, and rows without a key are left out.

@@ -7,11 +7,14 @@ import json
 import os
 import sys
 import warnings
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
-from strandline._scans import latest, reading, syntax
+from strandline._scans import hints, latest, reading, syntax
+from strandline._scans.narrowing import Narrowing
 from strandline._strandline import DataDirTopic, Topic, connect, open_log
 from strandline.errors import UnknownTopicOrPartitionError
 from strandline.scan import Scan
@@ -25,10 +28,23 @@ if TYPE_CHECKING:
 
 # The database for the plain queries of each process: opening one takes as long as a small query.
 _SHARED: dict[int, Any] = {}
+# The keywords of `sql` that name no table: `params`, and those of `strandline.typing.ReadOptions`.
+_OPTIONS = ("params", "partitions", "columns", "key_format", "value_format", "schema", "parse_dates", "errors")
+# The table that takes the place of SHOW TABLES.
+_LISTING = "__strandline_tables"
 
 
-def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, given: dict[str, Any] | None) -> Any:
-    """Return the relation of a query; `given` has tables by their names."""
+def sql(
+    client: Cluster | Client | DataDir,
+    query: str,
+    start: Any,
+    end: Any,
+    keywords: dict[str, Any] | None,
+    limit: int | None = None,
+) -> Any:
+    """Return the relation of a query. `keywords` has options and tables; the caller takes at most `limit` rows."""
+    options, given = _options_and_tables(keywords or {})
+    params = options.pop("params", None)
     # The relations of an older DuckDB do not keep their connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
@@ -40,9 +56,12 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
         # Only temporary views belong to one connection. Schemas and tables must not be seen by other queries.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
-    tables: dict[Name, Any] = {(name.lower(),): table for name, table in (given or {}).items()}
+    tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
     known = client.topics(internal=True)
+    if _shows_tables(read):
+        query = _with_listing(duckdb, query)
+        tables[_LISTING,] = _listing({*client.topics(), *given})
     for name in read.tables:
         key = tuple(part.lower() for part in name)
         if isinstance(table := tables.get(key), Topic | DataDirTopic):
@@ -58,19 +77,68 @@ def sql(client: Cluster | Client | DataDir, query: str, start: Any, end: Any, gi
             topics[key] = client.topic(found[0]), found[1]
         elif read.is_exact:
             _check_exists(duckdb, connection, name, known)
-    tables |= _scans(topics, start, end)
+    tables |= _scans(topics, start, end, options)
     tables = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
-    if read.columns is not None:
+    scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
+    _warn_of_times_as_text(duckdb, query, params, scans.values())
+    narrowing = Narrowing(duckdb, connection, read, params, limit)
+    narrowed = {name: narrowing.applied(name, scan) for name, scan in scans.items()}
+    if read.columns is not None or narrowed != scans:
         with suppress(duckdb.BinderException):
-            return _relation(connection, query, tables, read.columns)
+            needed = {name: Scan(scan) for name, scan in narrowed.items()}
+            return _relation(connection, query, tables | needed, read.columns, params)
     try:
         # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
-        return _relation(connection, query, tables, None)
+        return _relation(connection, query, tables, None, params)
     except duckdb.BinderException as error:
-        if names := [topic.name for key, (topic, _) in topics.items() if tables[key].value_format == "binary"]:
-            advice = "it is empty, has values of several formats, or needs the address of its schema registry"
-            raise duckdb.BinderException(f"{error}\nTopic {names[0]} is read as bytes: {advice}") from None
+        chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
+        if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen))]:
+            raise duckdb.BinderException("\n".join([str(error), *advice])) from None
         raise
+
+
+def _options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Split the keywords. A table may have the name of an option, so the kind of its value decides."""
+    options, tables = {}, {}
+    for name, value in keywords.items():
+        is_schema = hasattr(value, "__arrow_c_schema__") and not hasattr(value, "__arrow_c_stream__")
+        is_option = is_schema or value is None or isinstance(value, int | type | Sequence | Mapping | set)
+        if name not in _OPTIONS or not is_option:
+            tables[name] = value
+        elif value is not None:
+            options[name] = value
+        if name not in _OPTIONS and isinstance(value, str | bool):
+            advice = f"a keyword must be a table, or one of start, end, {', '.join(_OPTIONS)}"
+            raise TypeError(f"{name} is {value!r}: {advice}")
+    return options, tables
+
+
+def _shows_tables(read: syntax.Reads) -> bool:
+    shown = [node.get("table_name") or "" for node in syntax.nodes(read.trees) if node.get("type") == "SHOW_REF"]
+    return any(name.strip('"').lower() == "tables" for name in shown)
+
+
+def _with_listing(duckdb: Any, query: str) -> str:
+    """Return a query that reads the listing in place of each SHOW TABLES, because DuckDB knows no topic yet."""
+    data = query.encode()
+    for first, second in reversed([*pairwise(syntax.tokens(duckdb, query))]):
+        if (first.text.lower(), second.text.lower()) == ("show", "tables"):
+            end = data.index(second.text.encode(), second.start) + len(second.text)
+            data = data[: first.start] + f"FROM {_LISTING}".encode() + data[end:]
+    return data.decode()
+
+
+def _listing(names: Collection[str]) -> Any:
+    pa = needs("pyarrow", "sql")
+    return pa.table({"name": pa.array(sorted(names), pa.string())})
+
+
+def _warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Collection[NativeScan]) -> None:
+    values = params.values() if isinstance(params, Mapping) else params or ()
+    compared = hints.compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
+    for scan in scans:
+        for column in hints.unparsed_dates(scan, compared):
+            warnings.warn(hints.compared_as_text(column, scan.topic), stacklevel=3)
 
 
 def _database(duckdb: Any) -> Any:
@@ -106,37 +174,44 @@ def _check_exists(duckdb: Any, connection: Any, name: Name, known: Collection[st
         raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} is no topic: {advice}{more}") from None
 
 
-def _scans(topics: dict[Name, tuple[Topic | DataDirTopic, bool]], start: Any, end: Any) -> dict[Name, Scan]:
-    """Return a scan for each name. No record is read before the ends of all topics are fixed."""
-    wholes = {name: topic.scan()._native for name, (topic, _) in topics.items()}
+def _scans(
+    topics: dict[Name, tuple[Topic | DataDirTopic, bool]], start: Any, end: Any, options: dict[str, Any] | None = None
+) -> dict[Name, Scan]:
+    """Return a scan for each name, with these `ReadOptions`. No record is read before the ends of all are fixed."""
+    options = {"key_format": "auto", "value_format": "auto", **(options or {})}
+    partitions = options.pop("partitions", None)
+    wholes = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
     scans = {}
     for name, (topic, is_latest) in topics.items():
         records, as_of = wholes[name], None
         if end is not None or (start is not None and not is_latest):
-            part = topic.scan("earliest" if is_latest or start is None else start, end, read_to_end=True)._native
+            first = "earliest" if is_latest or start is None else start
+            part = topic.scan(first, end, partitions=partitions, read_to_end=True)._native
             as_of = part.end_time
             # The state at a time needs the later records too, because they show whether compaction matters.
             records = records if is_latest and as_of is not None else part.within(records.ranges)
         if is_latest:
             records = latest.select(topic, records, as_of, is_whole=True)
-        scans[name] = latest.shaped(topic, records, key_format="auto", value_format="auto")
+        scans[name] = latest.shaped(topic, records, **options)
     return scans
 
 
-def _relation(connection: Any, query: str, tables: dict[Name, Any], columns: frozenset[str] | None) -> Any:
+def _relation(
+    connection: Any, query: str, tables: dict[Name, Any], columns: frozenset[str] | None, params: Any = None
+) -> Any:
     for name, table in tables.items():
         own = ".".join(name) if len(name) == 1 else f"table {'.'.join(name)}"
         connection.register(own, _for_duckdb(table._native, columns) if isinstance(table, Scan) else table)
         if len(name) > 1:
             connection.execute(f"CREATE SCHEMA IF NOT EXISTS {_quoted(name[:1])}")
             connection.execute(f"CREATE OR REPLACE VIEW {_quoted(name)} AS FROM {_quoted((own,))}")
-    return connection.sql(query)
+    return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
 def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     """Return these columns of a scan: a table if they are small, otherwise a dataset that streams."""
     from strandline._scans.arrays import alike_names
-    from strandline._scans.dataset import ScanDataset
+    from strandline._scans.dataset import DuckDataset
 
     names = [name for name, _ in scan.columns]
     # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
@@ -145,17 +220,17 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     scan, table = reading.held_for_queries(scan)
     if alike := next(alike_names(reading.schema(scan)), None):
         warnings.warn(f"DuckDB ignores case, so {alike[1]} of {scan.topic} means the column {alike[0]}", stacklevel=4)
-    return ScanDataset(scan) if table is None else table
+    return DuckDataset(scan) if table is None else table
 
 
 def of_command(
-    query: str, start: str, end: str, data_dir: Path | None, options: list[tuple[str, str]], limit: int | None
+    query: str, keywords: str, data_dir: Path | None, options: list[tuple[str, str]], limit: int | None
 ) -> Any:
-    """Return the rows for ``strandline sql``, whose `start` and `end` are JSON."""
+    """Return the rows for ``strandline sql``. `keywords` has those of `sql`, as JSON."""
     warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
     client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
-    first, last = json.loads(start), json.loads(end)
-    relation = sql(client, query, None if first == "earliest" else first, None if last == "latest" else last, None)
+    given = json.loads(keywords)
+    relation = sql(client, query, given.pop("start"), given.pop("end"), given, limit)
     if relation is None:
         # A statement such as COPY has no rows.
         return needs("pyarrow", "sql").table({})

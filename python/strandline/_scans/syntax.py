@@ -15,6 +15,8 @@ Name = tuple[str, ...]
 
 # The start of a token that is a name or a keyword. A comment may follow it.
 _WORD = re.compile(r'"((?:[^"]|"")*)"|[\w$]+')
+# The start of any other token, except a text.
+_SIGN = re.compile(r"::|[<>=!]+|\S")
 
 
 class Reads(NamedTuple):
@@ -25,6 +27,33 @@ class Reads(NamedTuple):
     columns: frozenset[str] | None
     # Whether each of `tables` is one. Otherwise they are the names that may be tables.
     is_exact: bool
+    # The syntax tree of each statement; none unless `is_exact`.
+    trees: tuple[dict[str, Any], ...] = ()
+
+
+class Token(NamedTuple):
+    """A token of a query."""
+
+    # Its position in bytes.
+    start: int
+    # Whether it is a name or a keyword.
+    is_word: bool
+    # A word without its quotes, or an operator. A constant text is `'`.
+    text: str
+
+
+def tokens(duckdb: Any, query: str) -> Iterator[Token]:
+    """Yield the tokens of a query, without its comments."""
+    data = query.encode()
+    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(query), (len(data), None)]):
+        # Some versions of DuckDB have no tokens for comments, so a comment may follow.
+        text = data[start:end].decode()
+        if kind.name == "string_const":
+            yield Token(start, False, "'")
+        elif kind.name in ("identifier", "keyword") and (word := _WORD.match(text)):
+            yield Token(start, True, word[0] if word[1] is None else word[1].replace('""', '"'))
+        elif kind.name != "comment" and (sign := _SIGN.match(text)):
+            yield Token(start, False, sign[0])
 
 
 def reads(duckdb: Any, connection: Any, query: str) -> Reads:
@@ -36,8 +65,9 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
         return Reads([*dict.fromkeys(_names(duckdb, query))], None, False)
     statements = [it["node"] for it in tree["statements"]]
     names = dict.fromkeys(tables(statements, frozenset()))
-    has_pivot = any(node.get("type") == "PIVOT" for node in _nodes(statements))
-    return Reads([*names], None if has_pivot or len(statements) > 1 else columns(statements[0]), True)
+    has_pivot = any(node.get("type") == "PIVOT" for node in nodes(statements))
+    read_columns = None if has_pivot or len(statements) > 1 else columns(statements[0])
+    return Reads([*names], read_columns, True, tuple(statements))
 
 
 def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
@@ -52,7 +82,7 @@ def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
             yield from tables(entry["value"], defined)
             defined |= {entry["key"].lower()}
         if node.get("type") == "BASE_TABLE":
-            name = (*filter(None, (node.get("catalog_name"), node.get("schema_name"))), node["table_name"])
+            name = table_name(node)
             if len(name) > 1 or name[0].lower() not in defined:
                 yield name
         yield from tables([child for key, child in node.items() if key != "cte_map"], defined)
@@ -60,35 +90,38 @@ def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
 
 def _names(duckdb: Any, query: str) -> Iterator[Name]:
     """Yield each name after a token that may come before a table, unless the statements create that table."""
-    data = query.encode()
-    tokens: list[Name] = []
+    names: list[Name] = []
     is_joined = False
-    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(query), (len(data), None)]):
-        text = data[start:end].decode()
-        word = _WORD.match(text) if kind.name in ("identifier", "keyword") else None
-        part = text[:1] if word is None else word[0] if word[1] is None else word[1].replace('""', '"')
+    for token in tokens(duckdb, query):
         if is_joined:
-            tokens[-1] += (part,)
-        elif part != ".":
-            tokens.append((part,))
-        is_joined = part == "." and bool(tokens)
-    pairs = [(first[-1].lower(), name) for first, name in pairwise(tokens)]
+            names[-1] += (token.text,)
+        elif token.text != ".":
+            names.append((token.text,))
+        is_joined = token.text == "." and bool(names)
+    pairs = [(first[-1].lower(), name) for first, name in pairwise(names)]
     created = {name[-1].lower() for first, name in pairs if first in ("table", "view", "exists")}
     before = ("from", "join", "pivot", "unpivot", "pivot_wider", "pivot_longer", "copy", ",")
     yield from (name for first, name in pairs if first in before and (len(name) > 1 or name[0].lower() not in created))
 
 
-def _nodes(node: Any) -> Iterator[dict[str, Any]]:
+def nodes(node: Any) -> Iterator[dict[str, Any]]:
+    """Yield each node of a syntax tree, or of several."""
     if isinstance(node, dict):
         yield node
-    for child in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
-        yield from _nodes(child)
+        node = [*node.values()]
+    for child in node if isinstance(node, list | tuple) else ():
+        yield from nodes(child)
+
+
+def table_name(node: dict[str, Any]) -> Name:
+    """Return the name in a reference to a table."""
+    return (*filter(None, (node.get("catalog_name"), node.get("schema_name"))), node["table_name"])
 
 
 def columns(tree: dict[str, Any]) -> frozenset[str] | None:
     """Return the names in the references to columns, unless a query can read a column without naming it."""
     names, ends, tables = set[str](), set[str](), set[str]()
-    for node in _nodes(tree):
+    for node in nodes(tree):
         is_table = "class" not in node and "alias" in node and "type" in node
         if (
             node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
@@ -102,6 +135,6 @@ def columns(tree: dict[str, Any]) -> frozenset[str] | None:
         tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
     # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
     has_methods = any(
-        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in _nodes(tree)
+        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in nodes(tree)
     )
     return frozenset(names) if ends.isdisjoint(tables) and not has_methods else None

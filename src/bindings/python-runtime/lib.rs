@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`Home`], which returns an error on use and forgets its value instead of dropping it |
 //! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run; see [`handlers`] |
-//! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open ([`closing`]), in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does |
+//! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open ([`closing`]), in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does. The threads of other libraries get an error instead; see [`foreign`] |
 //!
 //! No lock of Rust may be held while Python can run, which includes creating any object or exception: the garbage collector
 //! may pass the GIL to a thread that then waits for that lock with it.
@@ -19,6 +19,7 @@ pub mod closing;
 pub mod convert;
 pub mod coroutine;
 pub mod errors;
+pub mod foreign;
 pub mod handlers;
 pub mod kinds;
 pub mod log;
@@ -89,6 +90,7 @@ pub fn _after_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
     CURRENT.store(std::ptr::null_mut(), Ordering::Release);
     handlers::forget_interrupted_waits();
+    foreign::forget_threads();
     // The forking thread held the GIL, so no thread of this process is outside of it.
     OUTSIDE.store(0, Ordering::Relaxed);
 }
@@ -104,6 +106,7 @@ pub fn _at_exit(py: Python<'_>) {
         };
         errors.into_iter().for_each(|error| error.write_unraisable(py, None));
     }
+    py.detach(foreign::close);
     ENDS.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
     let Some(process) = process().filter(|_| is_first) else { return };
@@ -268,6 +271,7 @@ where
         };
         match outside(py, tick) {
             Some(output) => return Ok(output),
+            None if foreign::must_leave() => return Err(shutting_down()),
             None => py.check_signals()?,
         }
     }

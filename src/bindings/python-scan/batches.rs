@@ -14,10 +14,11 @@ use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Apart, Home, errors};
+use strandline_python_runtime::{Apart, Home, errors, foreign};
 use strandline_python_source as source;
 use strandline_scan::{Notices, Progress, Scan, ScanError, ScanReader};
 
+use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
 
 /// Warns about fields that have no column, if there are any.
@@ -47,6 +48,10 @@ fn warn_of_all(py: Python<'_>, topic: &str, notices: &Notices) -> PyResult<()> {
     source::warn(py, &Vec::from_iter(notices.warnings.iter().cloned()))
 }
 
+fn exiting() -> ArrowError {
+    ArrowError::ExternalError("the interpreter is shutting down".into())
+}
+
 /// A reader for code that may not be Python: at its end it warns about fields that have no column.
 pub struct Warning {
     topic: String,
@@ -64,11 +69,15 @@ impl Iterator for Warning {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        if foreign::is_shut_out() {
+            return Some(Err(exiting()));
+        }
         let next = self.reader.next();
         // Some consumers ask once more at the end.
         if next.is_none() && !std::mem::replace(&mut self.ended, true) && *self.reader.notices() != Notices::default() {
             // While the interpreter exits, the warning cannot be shown.
-            let warned = Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
+            let warn = || Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
+            let warned = foreign::unless_exiting(warn).flatten();
             return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
         }
         next
@@ -175,10 +184,23 @@ impl NativeBatches {
         Ok(self.inner.get()?.reader.lock().notices().left_out.keys().cloned().collect())
     }
 
-    /// Whether compaction has removed an offset that was read.
-    #[getter]
-    fn has_gaps(&self) -> bool {
-        self.progress.has_gaps()
+    /// Return a reader of pyarrow as a stream in a capsule. Unlike the reader's own stream, it keeps no process from ending
+    /// if a thread of another library still reads it.
+    #[staticmethod]
+    fn guarded<'py>(reader: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyCapsule>> {
+        let mut batches = arrow_input::read(reader)?;
+        let schema = batches.schema();
+        // An exception needs Python to become text, so that happens behind the gate too.
+        let as_text = |error: ArrowError| match error {
+            ArrowError::ExternalError(cause) => ArrowError::ExternalError(cause.to_string().into()),
+            error => error,
+        };
+        let next = move || {
+            let read = foreign::unless_exiting(|| batches.next().map(|batch| batch.map_err(as_text)));
+            read.unwrap_or_else(|| Some(Err(exiting())))
+        };
+        let guarded = RecordBatchIterator::new(std::iter::from_fn(next), schema);
+        PyCapsule::new_with_value(reader.py(), FFI_ArrowArrayStream::new(Box::new(guarded)), STREAM)
     }
 
     /// The number of offsets that were read, and their total.

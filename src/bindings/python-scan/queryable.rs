@@ -8,21 +8,32 @@ macro_rules! queryable {
         impl $class {
             /// Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
             ///
-            /// Each table that the query does not define is a topic, with the format "auto" for keys and values.
+            /// Each table that the query does not define is a topic, and `SHOW TABLES` lists them.
             /// `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
             /// letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
             ///
             /// The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
-            /// topic may be larger than memory.
+            /// topic may be larger than memory. `LIMIT` stops the reading, and bounds on `partition`, `offset` and `timestamp`
+            /// narrow it.
             ///
             /// Parameters
             /// ----------
             /// query : str
             ///     SQL in DuckDB's dialect. Its time zone is UTC.
+            /// params : list or dict, optional
+            ///     The values for `?` or for `$name` in the query. With them the query runs at once.
             /// start, end : optional
             ///     As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
+            /// key_format, value_format : str, default "auto"
+            ///     As in `Topic.scan`, for each topic.
+            /// partitions, columns, schema, errors : optional
+            ///     As in `Topic.scan`, for each topic.
+            /// parse_dates : bool, default False
+            ///     Whether a field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. Otherwise a query
+            ///     that compares such a field with a text warns, because it compares their letters.
             /// **tables
-            ///     Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow.
+            ///     Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow. A scan keeps its
+            ///     own options.
             ///
             /// Raises
             /// ------
@@ -40,7 +51,11 @@ macro_rules! queryable {
             /// ...             _ = producer.send("orders", {"amount": amount}, key=customer)
             /// ...     cluster.sql("SELECT key, sum(amount) FROM orders GROUP BY key ORDER BY key").fetchall()
             /// [('ada', 42), ('bo', 5)]
-            #[pyo3(signature = (query, *, start=None, end=None, **tables))]
+            #[pyo3(
+                signature = (query, *, start=None, end=None, **tables),
+                text_signature = "($self, query, *, params=None, start=None, end=None, partitions=None, columns=None, \
+                    key_format='auto', value_format='auto', schema=None, parse_dates=False, errors='raise', **tables)"
+            )]
             fn sql<'py>(
                 slf: &Bound<'py, Self>,
                 query: &str,

@@ -12,7 +12,7 @@ use arrow_schema::Schema;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyCapsule, PyDict, PyString};
+use pyo3::types::{PyCapsule, PyDict, PyString};
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
@@ -23,10 +23,10 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::formats::{Catalog, Format, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, Position};
-use strandline_scan::schema::{Inferred, OnError};
+use strandline_scan::schema::{Inferred, MOVED_COLUMNS, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Binary, Column, Decoding, FetchSource, FieldPath, Form, Scan, ScanError, ScanOptions, Selection, Shape,
+    Binary, Column, Decoding, FetchSource, FieldPath, Form, LastRecords, Scan, ScanError, ScanOptions, Shape,
 };
 
 use crate::batches::{NativeBatches, Warning};
@@ -45,6 +45,7 @@ pub struct ScanArguments<'a, 'py> {
     pub key: Option<&'a str>,
     pub value: Option<&'a str>,
     pub schema: Option<&'a Bound<'py, PyAny>>,
+    pub parse_dates: bool,
     pub binary: &'a str,
     pub errors: &'a str,
     pub batch_rows: Option<usize>,
@@ -114,6 +115,7 @@ pub(crate) fn fix<'py>(
             "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
             value => decoding("value_format", value, "json, schema, debezium, auto")?,
         },
+        parses_dates: given.parse_dates,
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
         ..Shape::default()
@@ -150,7 +152,7 @@ pub(crate) fn fix<'py>(
         (_, None) => None,
         (value, Some(_)) => {
             let sentence = format!(
-                "schema works only with value=\"json\", \"schema\", \"debezium\" or \"auto\": value is {value:?}"
+                "schema works only with value_format=\"json\", \"schema\", \"debezium\" or \"auto\": value_format is {value:?}"
             );
             return Err(PyValueError::new_err(sentence));
         }
@@ -175,7 +177,10 @@ pub(crate) fn fix<'py>(
         let as_given = columns;
         let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
-            true => Scan::new(source.clone(), ScanOptions { partitions: partitions.clone(), ..ScanOptions::default() }),
+            true => {
+                let (partitions, shape) = (partitions.clone(), scan.shape().clone());
+                Scan::new(source.clone(), ScanOptions { partitions, shape, ..ScanOptions::default() })
+            }
             false => Ok(scan.clone()),
         };
         let key_schemas = match of_keys {
@@ -211,7 +216,8 @@ pub(crate) fn fix<'py>(
             json = Some(fields_of(&scan, None)?);
         }
         if lacks_named(&json) {
-            let whole = ScanOptions { read_committed: scan.parts().read_committed, ..ScanOptions::default() };
+            let read_committed = scan.parts().read_committed;
+            let whole = ScanOptions { read_committed, shape: scan.shape().clone(), ..ScanOptions::default() };
             json = Some(fields_of(&Scan::new(source.clone(), whole)?, None)?);
         }
         let lacks_fields = inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
@@ -444,7 +450,9 @@ impl NativeScan {
             let column = own.iter().find(|(known, _)| known == name);
             column.cloned().ok_or_else(|| {
                 let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
-                PyValueError::new_err(format!("there is no column {name:?}: the columns are {}", known.join(", ")))
+                let known = known.join(", ");
+                let advice = if scan.shape().json.is_some() { format!(". {MOVED_COLUMNS}") } else { String::new() };
+                PyValueError::new_err(format!("there is no column {name:?}: the columns are {known}{advice}"))
             })
         });
         let columns = found.collect::<PyResult<_>>()?;
@@ -487,12 +495,40 @@ impl NativeScan {
         Ok(NativeScan { unnamed: None, ..self.with(shown.map_err(errors::scan)?) })
     }
 
-    /// Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
-    /// `before` is the time in milliseconds before which they were selected.
-    fn keeping(&self, offsets: BTreeMap<i32, Bound<'_, PyBytes>>, before: Option<i64>) -> PyResult<NativeScan> {
-        let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
-        let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
-        Ok(self.with(self.scan.get()?.with_selection(Selection::new(offsets.collect()), before)))
+    /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
+    /// return whether compaction may have removed such a record.
+    fn last_records(&self, py: Python<'_>, before: Option<i64>) -> PyResult<(NativeScan, bool)> {
+        let mut search = LastRecords::new(self.scan.get()?, before).map_err(errors::scan)?;
+        let mut has_more = true;
+        // Each batch is a call of its own, so that Ctrl-C ends the reading.
+        while has_more {
+            let mut step = runtime::apart(move || search.advance().map(|has_more| (has_more, search)))?;
+            (has_more, search) = runtime::join(py, &mut step)?.map_err(errors::scan)?;
+        }
+        let (scan, may_lack_history) = runtime::outside(py, move || (search.scan(), search.may_lack_history()));
+        Ok((self.with(scan), may_lack_history))
+    }
+
+    /// Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
+    /// one of these formats.
+    fn format_of_fields(&self, py: Python<'_>, reads_all: bool) -> PyResult<Option<&'static str>> {
+        let scan = self.scan.get()?.clone();
+        let catalog: Catalog =
+            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as Catalog, |it| it.1.clone());
+        let rows = (!reads_all).then_some(INFERRED_FROM);
+        let found = runtime::join(py, &mut runtime::apart(move || scan.format_of_fields(&catalog, rows))?)?;
+        Ok(found.map_err(errors::scan)?.map(|format| format.name()))
+    }
+
+    /// Return the path of each column, or field within one, that is text and that `parse_dates` would make a time.
+    fn unparsed_dates(&self, py: Python<'_>) -> PyResult<Vec<Vec<String>>> {
+        let scan = self.scan.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || scan.unparsed_dates())?)?.map_err(errors::scan)
+    }
+
+    /// Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can.
+    fn mostly_before(&self, timestamp: i64) -> PyResult<NativeScan> {
+        Ok(self.with(self.scan.get()?.mostly_before(timestamp)))
     }
 
     /// Return the same rows with only their partition, offset and timestamp.

@@ -44,11 +44,14 @@ macro_rules! scannable {
             ///     Schema: each field becomes a column of its type, also those that only some versions of the schema have.
             ///     "debezium" is for changes of a database in these formats: the row after the change, with the columns
             ///     `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
-            ///     "auto" is the first of "schema", "json", "text" and "binary" that fits all values of a sample;
+            ///     "auto" is the first of "schema", "json", "text" and "binary" that decodes all values of a sample;
             ///     `Scan.value_format` says which.
             /// schema : pyarrow.Schema or similar, optional
             ///     The fields of the values and their types. By default they are inferred from about a thousand
             ///     records at the beginning, the end and between.
+            /// parse_dates : bool, default False
+            ///     Whether an inferred field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. The
+            ///     timestamp is in UTC if a text has a zone.
             /// binary : {"auto", "view", "large", "small"}, default "auto"
             ///     The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
             ///     "auto" is views through Arrow's stream interface, and large for pyarrow and pandas.
@@ -72,8 +75,6 @@ macro_rules! scannable {
             /// strict : bool, default False
             ///     Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
             ///     the nearest end of the log.
-            /// key, value, isolation : str, optional
-            ///     Other names for `key_format`, `value_format` and `isolation_level`.
             ///
             /// Raises
             /// ------
@@ -95,13 +96,13 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
-                    schema=None, binary="auto", errors="raise", batch_rows=None, limit=None, isolation_level=None,
-                    read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None
+                    schema=None, parse_dates=false, binary="auto", errors="raise", batch_rows=None, limit=None,
+                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, binary='auto', errors='raise', batch_rows=None, \
-                    limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, strict=False, \
-                    key=None, value=None, isolation=None)"
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -115,6 +116,7 @@ macro_rules! scannable {
                 key_format: Option<&str>,
                 value_format: Option<&str>,
                 schema: Option<&Bound<'py, PyAny>>,
+                parse_dates: bool,
                 binary: &str,
                 errors: &str,
                 batch_rows: Option<usize>,
@@ -127,6 +129,7 @@ macro_rules! scannable {
                 value: Option<&str>,
                 isolation: Option<&str>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                // `key`, `value` and `isolation` are older names, which the signature does not show.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
                     start,
@@ -136,6 +139,7 @@ macro_rules! scannable {
                     key: strandline_python_runtime::either!(key_format, key)?,
                     value: strandline_python_runtime::either!(value_format, value)?,
                     schema,
+                    parse_dates,
                     binary,
                     errors,
                     batch_rows,
@@ -153,7 +157,7 @@ macro_rules! scannable {
             /// Read the last record of each key as a table: the state that the topic describes, now or at a moment.
             ///
             /// In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
-            /// its key, and records without a key are left out. This call reads all keys once, and needs pyarrow. Its memory
+            /// its key, and records without a key are left out. This call reads all keys once. Its memory
             /// grows with the number of keys, and only the records that remain are decoded.
             ///
             /// It warns if retention or compaction has removed records that the result may need.
@@ -163,8 +167,8 @@ macro_rules! scannable {
             /// as_of : datetime, date, timedelta, str or int, optional
             ///     Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
             ///     milliseconds since 1970.
-            /// **options
-            ///     As in `scan`.
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
             ///
             /// Returns
             /// -------
@@ -181,7 +185,13 @@ macro_rules! scannable {
             /// ...     stock = cluster.topic("stock").latest(key_format="auto", value_format="auto")
             /// ...     stock.select(["key", "left"]).to_polars().rows()
             /// [('tea', 4)]
-            #[pyo3(signature = (as_of=None, **options))]
+            #[pyo3(
+                signature = (as_of=None, **options),
+                text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False)"
+            )]
             fn latest<'py>(
                 slf: &Bound<'py, Self>,
                 as_of: Option<&Bound<'py, PyAny>>,
@@ -197,9 +207,15 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             /// rows : int, default 5
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(signature = (rows=5, **options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                signature = (rows=5, **options),
+                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False)"
+            )]
             fn head<'py>(
                 slf: &Bound<'py, Self>,
                 rows: i64,
@@ -213,9 +229,15 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             /// rows : int, default 5
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(signature = (rows=5, **options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                signature = (rows=5, **options),
+                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False)"
+            )]
             fn tail<'py>(
                 slf: &Bound<'py, Self>,
                 rows: i64,
@@ -228,9 +250,16 @@ macro_rules! scannable {
             ///
             /// Parameters
             /// ----------
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(name = "to_pandas", signature = (**options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                name = "to_pandas",
+                signature = (**options),
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False, progress=False)"
+            )]
             fn read_pandas<'py>(
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
@@ -242,9 +271,16 @@ macro_rules! scannable {
             ///
             /// Parameters
             /// ----------
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(name = "to_polars", signature = (**options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                name = "to_polars",
+                signature = (**options),
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False, progress=False)"
+            )]
             fn read_polars<'py>(
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
@@ -256,9 +292,16 @@ macro_rules! scannable {
             ///
             /// Parameters
             /// ----------
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(name = "to_pyarrow", signature = (**options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                name = "to_pyarrow",
+                signature = (**options),
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False, progress=False)"
+            )]
             fn read_pyarrow<'py>(
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
@@ -272,9 +315,16 @@ macro_rules! scannable {
             /// ----------
             /// connection : duckdb.DuckDBPyConnection, optional
             ///     By default DuckDB's default connection.
-            /// **options
-            ///     As in `scan`.
-            #[pyo3(name = "to_duckdb", signature = (connection=None, **options))]
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
+            #[pyo3(
+                name = "to_duckdb",
+                signature = (connection=None, **options),
+                text_signature = "($self, connection=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False)"
+            )]
             fn read_duckdb<'py>(
                 slf: &Bound<'py, Self>,
                 connection: Option<&Bound<'py, PyAny>>,
@@ -288,14 +338,20 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             /// path : path-like
-            /// **options
-            ///     As in `scan`.
+            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
+            ///     As in `scan`, whose other options it takes too.
             ///
             /// Returns
             /// -------
             /// int
             ///     The number of rows.
-            #[pyo3(signature = (path, **options))]
+            #[pyo3(
+                signature = (path, **options),
+                text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
+                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
+                    strict=False, progress=False)"
+            )]
             fn write_parquet<'py>(
                 slf: &Bound<'py, Self>,
                 path: &Bound<'py, PyAny>,

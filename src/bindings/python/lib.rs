@@ -91,9 +91,9 @@ mod _strandline {
 
 /// Runs the query of `strandline sql` in DuckDB.
 fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Rows, String> {
-    let strandline_cli::Query { text, start, end, data_dir, options, limit } = query;
+    let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
     Python::attach(|py| {
-        let rows = strandline_python_names::sql::of_command.call(py, (text, start, end, data_dir, options, limit));
+        let rows = strandline_python_names::sql::of_command.call(py, (text, keywords, data_dir, options, limit));
         let rows = rows.and_then(|rows| strandline_python_scan::arrow_input::read(&rows));
         rows.map_err(|error| error.value(py).to_string())
     })

@@ -8,7 +8,7 @@
 //! | true, false | bool |
 //! | integers | int64; uint64 if one needs it and none is negative |
 //! | numbers of which some have a fraction, or a point | float64, if it holds every integer among them |
-//! | strings | text |
+//! | strings | text; on request a date or a timestamp, if all are in ISO 8601 |
 //! | lists, objects | list, struct, of the combined types of their contents |
 //! | anything else | text: a string as it is, any other value as JSON with its original digits |
 //!
@@ -23,6 +23,7 @@ use strandline_json::raw::{self, Member};
 use strandline_json::{Type, number};
 
 use crate::cells::is_unreadable;
+use crate::dates::Dates;
 use crate::join::join_json;
 use crate::types::with_children;
 use crate::values::{column_name, data};
@@ -45,6 +46,7 @@ pub const WITHOUT_STRINGS: &str = "strandline.without_strings";
 #[derive(Debug, Default)]
 pub struct Inference {
     root: Kind,
+    parses_dates: bool,
     rows: u64,
     bytes: u64,
 }
@@ -58,6 +60,7 @@ struct Kind {
     is_kept: bool,
     has_negative: bool,
     has_string: bool,
+    dates: Dates,
     /// Whether an integer was written as `2.0` or `1e3`, as most programs write doubles.
     has_point: bool,
     /// The kind of the items of lists, and their number.
@@ -89,6 +92,12 @@ impl Inference {
         new
     }
 
+    /// Sets whether a field whose strings are all in ISO 8601 becomes a date or a timestamp.
+    #[must_use]
+    pub fn parsing_dates(self, parses_dates: bool) -> Inference {
+        Inference { parses_dates, ..self }
+    }
+
     /// Keeps the lists and objects of these fields, for a reader that cannot change them to text. Values of another kind
     /// do not count there, and no such object is a map.
     pub fn keep(&mut self, fields: &Fields) {
@@ -99,7 +108,7 @@ impl Inference {
     pub fn push(&mut self, value: &[u8]) {
         (self.rows, self.bytes) = (self.rows + 1, self.bytes + value.len() as u64);
         if let Some(members) = raw::members(data(value)) {
-            self.root.see_object(&members, 0);
+            self.root.see_object(&members, 0, self.parses_dates);
         }
     }
 
@@ -161,19 +170,23 @@ impl Kind {
     }
 
     /// Adds a value that is within `level` lists and objects.
-    fn see(&mut self, value: &[u8], level: usize) {
+    fn see(&mut self, value: &[u8], level: usize, parses_dates: bool) {
         let mut own = Type::of(value).unwrap_or(Type::Json);
         match own {
             _ if self.is_kept && own != self.own => return,
             // A text that is not UTF-8 says nothing about the other values.
             Type::Text if self.own != Type::Text && is_unreadable(value) => return,
-            Type::List | Type::Object if level >= MAX_LEVELS => own = Type::Text,
+            Type::Text if parses_dates => self.dates.see(value),
+            Type::List | Type::Object if level >= MAX_LEVELS => {
+                own = Type::Text;
+                self.dates.see(value);
+            }
             Type::List => {
                 let (items, kind) = (raw::items(value).unwrap_or_default(), self.item.get_or_insert_default());
                 self.items += items.len() as u64;
-                items.into_iter().for_each(|item| kind.see(item, level + 1));
+                items.into_iter().for_each(|item| kind.see(item, level + 1, parses_dates));
             }
-            Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level),
+            Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
             Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
                 Some(Type::Small) => (own, self.has_point) = (Type::Small, true),
                 Some(Type::Long) if !number::is_printed_double(value) => own = Type::Long,
@@ -187,7 +200,7 @@ impl Kind {
         self.own = join_json(self.own, own).unwrap_or(Type::Json);
     }
 
-    fn see_object(&mut self, members: &[Member<'_>], level: usize) {
+    fn see_object(&mut self, members: &[Member<'_>], level: usize, parses_dates: bool) {
         if self.fields.len() > MAX_FIELDS {
             return;
         }
@@ -199,7 +212,7 @@ impl Kind {
         for (index, (_, value)) in indexes.into_iter().zip(members).rev() {
             let field = &mut self.fields[index];
             if std::mem::replace(&mut field.last, self.objects) != self.objects {
-                field.kind.see(value, level + 1);
+                field.kind.see(value, level + 1, parses_dates);
             }
         }
     }
@@ -230,6 +243,7 @@ impl Kind {
             (Type::Small | Type::Long, _) => DataType::Int64,
             (Type::Unsigned, _) if !self.has_negative => DataType::UInt64,
             (Type::Double, _) => DataType::Float64,
+            (Type::Text, _) => self.dates.data_type().unwrap_or(DataType::Utf8),
             (Type::List, Some(item)) => DataType::new_list(item.data_type(), true),
             (Type::Object, _) => DataType::Struct(self.struct_fields()),
             _ => DataType::Utf8,

@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | `infer` | the columns for JSON values: [`Inference`] |
+//! | `infer`, `dates` | the columns for JSON values: [`Inference`] |
 //! | [`join`] | the one rule for two types in a column |
 //! | [`types`] | builds and changes the types of columns |
 //! | `decoder`, `cells` | from values to columns: [`JsonBuilder`] |
@@ -14,6 +14,7 @@
 
 mod arrays;
 mod cells;
+mod dates;
 mod decoder;
 pub mod encoder;
 mod infer;

@@ -69,6 +69,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     }
     let integer =
         move |text: &[u8]| number::integer(text).filter(|it| (first..=last).contains(it)).map(i256::from_i128);
+    // A time that was inferred from strings gives a number no unit.
+    let since_1970 = move |text: &[u8]| integer(text).filter(|_| rules.inferred == Inferred::No || rules.has_schema);
     Some(match *kind {
         // A string is no number of a type that was inferred, because it could not be restored.
         _ if kind.is_integer() => Parse::new(integer, move |text| {
@@ -84,8 +86,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
             let decimal = move |text: &[u8]| i256::from_string(&Parts::of(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
-        Timestamp(unit, _) => Parse::new(integer, move |text| moment::timestamp(text, unit, &utc)),
-        Date32 => Parse::new(integer, move |text| moment::days(text, &utc)),
+        Timestamp(unit, _) => Parse::new(since_1970, move |text| moment::timestamp(text, unit, &utc)),
+        Date32 => Parse::new(since_1970, move |text| moment::days(text, &utc)),
         Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond, &utc)),
         Time32(unit) | Time64(unit) => Parse::new(integer, move |text| moment::time_of_day(text, unit)),
         Duration(unit) => Parse::new(integer, move |text| moment::duration(text, unit)),

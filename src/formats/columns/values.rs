@@ -33,7 +33,7 @@ pub fn explained(value: &[u8], reason: String) -> String {
     if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
         return format!(
             "it is {} from a serializer with a schema registry, with schema id {id} in front: read it with \
-             value=\"schema\" and the address of the registry",
+             value_format=\"schema\" and the address of the registry",
             framed.inferred_type()
         );
     }

@@ -2,7 +2,7 @@
 //!
 //! | format | if |
 //! |---|---|
-//! | `schema` | the registry knows the id of each |
+//! | `schema` | the registry knows the id of each, and each can be decoded, unless the reader tolerates errors |
 //! | `json` | each is a JSON object |
 //! | `text` | each is printable UTF-8, in which tabs and line breaks count as printable |
 //! | `binary` | otherwise, and if the topic has none |
@@ -13,12 +13,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_columns::data;
 use strandline_json::raw;
 use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
-use super::schema::{Column, Decoding, Inferred, Shape};
+use super::schema::{Column, Decoding, Inferred, OnError, Shape};
 
 /// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
 /// only for records that have the id of a schema.
@@ -78,29 +79,31 @@ impl Survey {
             Ok((id, _)) if !self.lacks_ids => drop(self.ids.insert(id)),
             _ => self.lacks_ids = true,
         }
-        self.lacks_objects = self.lacks_objects || !(data.trim_ascii_start().starts_with(b"{") && raw::is_json(data));
+        self.lacks_objects = self.lacks_objects || !is_object(data);
         self.lacks_text = self.lacks_text || printable(data).is_none();
     }
 
-    fn format(&self, topic: &str, form: Form, catalog: &Catalog) -> Result<Format, ScanError> {
-        if !self.has_data {
-            return Ok(Format::Binary);
-        }
-        if !self.lacks_ids
-            && let Some(schemas) = catalog(form)?
-        {
-            schemas.set_topic(topic);
-            match self.ids.iter().try_for_each(|id| schemas.get(id).map(drop)) {
-                Ok(()) => return Ok(Format::Schema(schemas)),
-                Err(error) if error.is_of_schema() => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(match self {
+    /// Returns the format for data without a schema.
+    fn plain_format(&self) -> Format {
+        match self {
+            Survey { has_data: false, .. } => Format::Binary,
             Survey { lacks_objects: false, .. } => Format::Json,
             Survey { lacks_text: false, .. } => Format::Text,
             _ => Format::Binary,
-        })
+        }
+    }
+}
+
+fn is_object(json: &[u8]) -> bool {
+    json.trim_ascii_start().starts_with(b"{") && raw::is_json(json)
+}
+
+/// Returns whether the registry has the schema with this id.
+fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
+    match schemas.get(id) {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_of_schema() => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -120,11 +123,86 @@ impl Scan {
             }
             Ok::<_, ScanError>(survey)
         };
+        let mut surveyed = self.clone();
         let mut found = survey(self.sample_or_all(rows))?;
         if !found.has_data {
-            found = survey(self.whole_topic()?.samples(INFERRED_FROM as u64))?;
+            surveyed = self.whole_topic()?;
+            found = survey(surveyed.samples(INFERRED_FROM as u64))?;
         }
-        found.format(self.topic(), form, catalog)
+        if !found.has_data || found.lacks_ids {
+            return Ok(found.plain_format());
+        }
+        let Some(schemas) = catalog(form)? else { return Ok(found.plain_format()) };
+        schemas.set_topic(self.topic());
+        for id in &found.ids {
+            if !is_known(&schemas, id)? {
+                return Ok(found.plain_format());
+            }
+        }
+        // Other bytes may begin like an id, as the int64 16777216 does.
+        let is_usable = self.shape.on_error != OnError::Raise || surveyed.sample_decodes(&schemas)?;
+        Ok(if is_usable { Format::Schema(schemas) } else { found.plain_format() })
+    }
+
+    /// Returns whether the keys or the values of a sample can be decoded with their schemas.
+    fn sample_decodes(&self, schemas: &Arc<ValueSchemas>) -> Result<bool, ScanError> {
+        let rows = Some(INFERRED_FROM);
+        let shape = match schemas.form() {
+            Form::Key => {
+                let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
+                Shape { key_schemas, ..Shape::of(&[Column::Key]) }
+            }
+            Form::Value | Form::Debezium => {
+                let json = Some(Arc::new(self.infer_schemas(schemas, rows)?));
+                let shape =
+                    Shape { json, schemas: Some(schemas.clone()), inferred: Inferred::Fields, ..Shape::default() };
+                shape.choose(None)?
+            }
+        };
+        for part in self.sample_or_all(rows) {
+            let mut reader = part.with_shape(shape.clone())?.reader_of_all();
+            loop {
+                match reader.next_batch() {
+                    Ok(Some(_)) => {}
+                    Ok(None) | Err(ScanError::Outgrown) => break,
+                    Err(ScanError::Decode { .. }) => return Ok(false),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the format for a reader that needs fields, from about `rows` records, or from all if it is `None`. It is JSON if
+    /// any value is a JSON object, also after the id of a schema. Otherwise it is `schema` if the registry knows any id. Other
+    /// values decide nothing, so the result may be `None`.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::format`].
+    pub fn format_of_fields(&self, catalog: &Catalog, rows: Option<usize>) -> Result<Option<Format>, ScanError> {
+        let mut has_object = false;
+        let mut ids = HashSet::new();
+        for part in self.sample_or_all(rows) {
+            part.look(Form::Value, &mut |value, header| {
+                has_object = has_object || is_object(data(value));
+                ids.extend(framing::split(value, header).ok().map(|(id, _)| id));
+                Ok(())
+            })?;
+            if has_object {
+                return Ok(Some(Format::Json));
+            }
+        }
+        if ids.is_empty() {
+            return Ok(None);
+        }
+        let Some(schemas) = catalog(Form::Value)? else { return Ok(None) };
+        schemas.set_topic(self.topic());
+        for id in &ids {
+            if is_known(&schemas, id)? {
+                return Ok(Some(Format::Schema(schemas)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the same scan with the format `auto` for its keys, its values or both, which must be bytes so far. The types

@@ -42,6 +42,31 @@ impl Scan {
         Ok(schema)
     }
 
+    /// Returns the path of each column, or field within one, that is text and would be a date or a timestamp with
+    /// [`Shape::parses_dates`]. It reads a sample.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::infer_json`].
+    pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
+        let shape = &self.shape;
+        let is_inferred_json = shape.schemas.is_none() && shape.inferred != Inferred::No;
+        let Some(known) = shape.json.as_ref().filter(|_| is_inferred_json && !shape.parses_dates) else {
+            return Ok(Vec::new());
+        };
+        let parsing = self.with_shape(Shape { parses_dates: true, ..shape.clone() })?;
+        let names = known.fields().iter().map(|field| field.name().as_str());
+        // The known fields keep their indexes, so the columns stay valid.
+        let found = parsing.infer(&self.samples(INFERRED_FROM as u64), Inference::new(names), 0)?;
+        let parsed = Shape { json: Some(Arc::new(found)), ..shape.clone() };
+        let mut paths = Vec::new();
+        for (column, (_, content)) in parsed.schema().fields().iter().zip(&shape.columns) {
+            if shape.field_of(*content).is_some() {
+                add_dates(column.data_type(), &[column.name().clone()], &mut paths);
+            }
+        }
+        Ok(paths)
+    }
+
     /// Checks that each value is null or a JSON object.
     fn check_json(&self) -> Result<(), ScanError> {
         let json = Some(Arc::new(Schema::empty()));
@@ -52,7 +77,8 @@ impl Scan {
                 Ok(None) => return Ok(()),
                 Ok(Some(_)) => {}
                 Err(error @ ScanError::Decode { .. }) => {
-                    let sentence = format!("value is \"json\", and no record is a JSON object with fields: {error}");
+                    let sentence =
+                        format!("value_format is \"json\", and no record is a JSON object with fields: {error}");
                     return Err(ScanError::Invalid(sentence));
                 }
                 Err(error) => return Err(error),
@@ -136,7 +162,8 @@ impl Scan {
     }
 
     /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
-    fn infer(&self, scans: &[Scan], mut inference: Inference, rows: u64) -> Result<Schema, ScanError> {
+    fn infer(&self, scans: &[Scan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
+        let mut inference = inference.parsing_dates(self.shape.parses_dates);
         for scan in scans {
             let mut reader = scan.with_shape(Shape::of(&[Column::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {
@@ -201,5 +228,18 @@ impl Scan {
             }
         }
         Ok(())
+    }
+}
+
+/// Adds the path of each date and timestamp in a type, which is at `path`.
+fn add_dates(kind: &DataType, path: &[String], paths: &mut Vec<Vec<String>>) {
+    match kind {
+        DataType::Date32 | DataType::Timestamp(..) => paths.push(path.to_vec()),
+        DataType::Struct(fields) => {
+            for field in fields {
+                add_dates(field.data_type(), &[path, std::slice::from_ref(field.name())].concat(), paths);
+            }
+        }
+        _ => {}
     }
 }

@@ -19,13 +19,17 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
-        let own = infer(&self.sample_or_all(rows))?;
-        if own.is_empty() { infer(&self.whole_topic()?.samples(INFERRED_FROM as u64)) } else { Ok(own) }
+        let own = infer(&self.sample_or_all(rows), self.shape.parses_dates)?;
+        if own.is_empty() {
+            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), self.shape.parses_dates)
+        } else {
+            Ok(own)
+        }
     }
 }
 
-fn infer(scans: &[Scan]) -> Result<Fields, ScanError> {
-    let mut inference = Inference::default();
+fn infer(scans: &[Scan], parses_dates: bool) -> Result<Fields, ScanError> {
+    let mut inference = Inference::default().parsing_dates(parses_dates);
     for scan in scans {
         scan.look(Form::Key, &mut |key, _| {
             inference.push(key);

@@ -13,7 +13,7 @@
 //! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
-//! | `selection` | a scan of chosen offsets ([`Selection`]) |
+//! | `selection`, `last_records` | a scan of chosen offsets ([`Selection`]), such as the last record of each key ([`LastRecords`]) |
 //! | [`find`] | searching topics for a text |
 //! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
 //! | [`store`] | topics in an object store as sources |
@@ -48,6 +48,7 @@ pub mod formats;
 mod headers;
 mod infer;
 mod json_keys;
+mod last_records;
 mod objects;
 mod pace;
 mod parallel;
@@ -71,6 +72,7 @@ mod untyped;
 pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;
 pub use follow::Follow;
+pub use last_records::LastRecords;
 pub use pace::Pace;
 pub use parts::ScanParts;
 pub use paths::FieldPath;

@@ -220,6 +220,16 @@ impl Scan {
         let times = Times { start: self.times.start.max(Some(timestamp)), ..self.times };
         Ok(Scan { ranges: later.collect(), times, ..self.clone() })
     }
+
+    /// Returns a scan that has all rows before `timestamp`, and decodes as few others as it can.
+    pub fn mostly_before(&self, timestamp: Timestamp) -> Scan {
+        // A reader counts the rows of a selection, and would miss the later ones.
+        if self.selection.is_some() {
+            return self.clone();
+        }
+        let end = Some(self.times.end.map_or(timestamp, |end| end.min(timestamp)));
+        Scan { times: Times { end, ..self.times }, ..self.clone() }
+    }
 }
 
 /// Returns the offset of `position` in each partition.

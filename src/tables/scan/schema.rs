@@ -25,6 +25,10 @@ use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, Inferred};
 
+/// Why a value may lack a column of the table that was sent. `python/strandline/_scans/hints.py` has the same sentence.
+pub const MOVED_COLUMNS: &str = "A column that was sent as key= or timestamp= is the column key or timestamp, and is in the \
+                                 value only with keep=True";
+
 /// The content of a column of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Column {
@@ -205,6 +209,8 @@ pub struct Shape {
     pub key_json: Option<Fields>,
     /// The origin of the value's fields.
     pub inferred: Inferred,
+    /// Whether inference makes a date or a timestamp of a JSON field whose strings are all in ISO 8601.
+    pub parses_dates: bool,
     /// The memory layout of bytes and text.
     pub binary: Binary,
     /// What to do with records that cannot be decoded.
@@ -224,6 +230,7 @@ impl Default for Shape {
             key_schemas: None,
             key_json: None,
             inferred: Inferred::No,
+            parses_dates: false,
             binary: Binary::View,
             on_error: OnError::Raise,
         }
@@ -280,11 +287,9 @@ impl Shape {
                     let column = find(shown).or_else(by_path).ok_or_else(|| {
                         let records = Column::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
-                        ScanError::Invalid(format!(
-                            "there is no column {shown:?}: the columns are \
-                                                    {}",
-                            names.join(", ")
-                        ))
+                        let names = names.join(", ");
+                        let advice = if self.json.is_some() { format!(". {MOVED_COLUMNS}") } else { String::new() };
+                        ScanError::Invalid(format!("there is no column {shown:?}: the columns are {names}{advice}"))
                     })?;
                     columns.push((name.clone(), column));
                 }

@@ -42,9 +42,9 @@ pub(super) const TABLE_ROWS: u64 = 100;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example: strandline scan flights --start 2013-03-01 --value json --columns carrier,dep_delay\n         \
-                  strandline scan flights --start 1h --key text --format csv > flights.csv\n         \
-                  strandline scan orders --value schema --schema-registry http://127.0.0.1:8081\n         \
+    after_help = "Example: strandline scan flights --start 2013-03-01 --value-format json --columns carrier,dep_delay\n         \
+                  strandline scan flights --start 1h --key-format text --format csv > flights.csv\n         \
+                  strandline scan orders --value-format schema --schema-registry http://127.0.0.1:8081\n         \
                   strandline scan flights --data-dir /var/lib/kafka --format arrow > flights.arrows"
 )]
 pub(super) struct ScanTopic {
@@ -72,12 +72,15 @@ pub(super) struct ScanTopic {
     columns: Option<Vec<String>>,
     /// Format of the key: binary, text, int16, int32, int64, float32, float64, json, schema, or auto, the first of
     /// schema, json, text and binary that fits [default: auto for a table, otherwise binary]
-    #[arg(long, value_name = "KIND")]
-    key: Option<String>,
-    /// Format of the value: as --key. With json and with schema (also called avro or protobuf), each field becomes a
+    #[arg(long, alias = "key", value_name = "KIND")]
+    key_format: Option<String>,
+    /// Format of the value: as --key-format. With json and with schema (also called avro or protobuf), each field becomes a
     /// column; debezium is for changes of a database
-    #[arg(long, value_name = "KIND")]
-    value: Option<String>,
+    #[arg(long, alias = "value", value_name = "KIND")]
+    value_format: Option<String>,
+    /// Make a date or a timestamp of each field of JSON whose texts are all in ISO 8601
+    #[arg(long)]
+    parse_dates: bool,
     /// URL of the schema registry [default: schema.registry.url of the client configs]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
@@ -85,8 +88,8 @@ pub(super) struct ScanTopic {
     #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
     errors: OnError,
     /// Isolation level: read_committed, or read_uncommitted, which includes open and aborted transactions
-    #[arg(long, value_enum, value_name = "LEVEL", default_value = "read_committed")]
-    isolation: Isolation,
+    #[arg(long, alias = "isolation", value_enum, value_name = "LEVEL", default_value = "read_committed")]
+    isolation_level: Isolation,
     /// Largest number of rows [default: all; 100 for a table]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -193,7 +196,7 @@ impl ScanTopic {
 
     /// Returns the formats of keys and values; `binary` for one that is not named.
     fn formats(&self) -> [&str; 2] {
-        [&self.key, &self.value].map(|name| for_reading(name.as_deref().unwrap_or("binary")))
+        [&self.key_format, &self.value_format].map(|name| for_reading(name.as_deref().unwrap_or("binary")))
     }
 
     /// Returns the schemas of keys and values, if they have any.
@@ -238,15 +241,16 @@ impl ScanTopic {
         let shape = Shape {
             key: match key {
                 "auto" | "json" | "schema" => Decoding::Binary,
-                key => Decoding::parse("--key", key)?,
+                key => Decoding::parse("--key-format", key)?,
             },
             value: match value {
                 "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
-                value => Decoding::parse("--value", value)?,
+                value => Decoding::parse("--value-format", value)?,
             },
             // Most programs that read Arrow's files can process this layout, but not views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
+            parses_dates: self.parse_dates,
             ..Shape::default()
         };
         Ok(ScanOptions {
@@ -256,7 +260,7 @@ impl ScanTopic {
             shape,
             batch_rows: BATCH_ROWS,
             limit: self.limit,
-            read_committed: self.isolation == Isolation::ReadCommitted,
+            read_committed: self.isolation_level == Isolation::ReadCommitted,
         })
     }
 
@@ -293,7 +297,12 @@ impl ScanTopic {
         let shape = Shape { json, schemas: schemas.value, key_schemas, key_json, inferred, ..shape };
         let mut shape = scan.auto_shape(shape, [key == "auto", value == "auto"], catalog, None)?;
         if self.format == Format::Table {
-            match scan.auto_shape(shape.clone(), [self.key.is_none(), self.value.is_none()], catalog, None) {
+            match scan.auto_shape(
+                shape.clone(),
+                [self.key_format.is_none(), self.value_format.is_none()],
+                catalog,
+                None,
+            ) {
                 Ok(for_people) => shape = for_people,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: the table has bytes, because they cannot be decoded: {error}");

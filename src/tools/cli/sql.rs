@@ -6,8 +6,10 @@ use std::path::PathBuf;
 
 use arrow_array::RecordBatchReader;
 use clap::Args;
+use serde_json::{Map, Value};
 use strandline_common::clock::SystemClock;
 use strandline_scan::scan::Position;
+use strandline_scan::schema::OnError;
 
 use super::Failure;
 use super::connect::Connect;
@@ -23,10 +25,8 @@ pub type Engine = fn(Query) -> Result<Rows, String>;
 pub struct Query {
     /// The SQL.
     pub text: String,
-    /// The start of each topic, as JSON.
-    pub start: String,
-    /// The end of each topic, as JSON.
-    pub end: String,
+    /// The keywords of `sql` in Python, as a JSON object.
+    pub keywords: String,
     /// The data dir or the object store, unless the topics are those of a cluster.
     pub data_dir: Option<PathBuf>,
     /// The options of that store, or the configs of the client.
@@ -52,6 +52,24 @@ pub(super) struct Sql {
     /// End, in the same forms; the record there is not included
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
+    /// Read only these partitions of each topic
+    #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
+    partitions: Option<Vec<i32>>,
+    /// Format of the keys, as in scan
+    #[arg(long, value_name = "KIND", default_value = "auto")]
+    key_format: String,
+    /// Format of the values, as in scan
+    #[arg(long, value_name = "KIND", default_value = "auto")]
+    value_format: String,
+    /// Make a date or a timestamp of each field of JSON whose texts are all in ISO 8601
+    #[arg(long)]
+    parse_dates: bool,
+    /// What to do with a value in another format: raise, null, or column (null, and a column with the error)
+    #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
+    errors: OnError,
+    /// The text for $NAME in the query (may be repeated)
+    #[arg(long, value_parser = param, value_name = "NAME=VALUE")]
+    param: Vec<(String, String)>,
     /// URL of the schema registry [default: schema.registry.url of the client configs]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
@@ -75,8 +93,7 @@ impl Sql {
             "SQL comes with the Python package: pip install 'strandline[frames]', then python -m strandline sql";
         let engine = engine.ok_or(missing)?;
         self.format.check()?;
-        let now = SystemClock::shared().now();
-        let (start, end) = (scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?);
+        let keywords = self.keywords()?.to_string();
         let options = match self.data_dir {
             Some(_) => self.store.pairs()?,
             None => {
@@ -87,21 +104,43 @@ impl Sql {
         // One additional row is read, to find out whether there are more.
         let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let limit = self.limit.or(most.map(|most| most + 1));
-        let query =
-            Query { text: self.query, start: json(start), end: json(end), data_dir: self.data_dir, options, limit };
+        let query = Query { text: self.query, keywords, data_dir: self.data_dir, options, limit };
         let rows = engine(query)?;
         scan::print(self.format, &rows.schema(), most, rows)
     }
+
+    /// Returns the options for reading, by their names in Python.
+    fn keywords(&self) -> Result<Value, Failure> {
+        let now = SystemClock::shared().now();
+        let start = Some(scan::position("--start", &self.start, now)?).filter(|it| *it != Position::Earliest);
+        let end = Some(scan::position("--end", &self.end, now)?).filter(|it| *it != Position::Latest);
+        let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
+        Ok(serde_json::json!({
+            "start": start.map(json),
+            "end": end.map(json),
+            "partitions": self.partitions,
+            "key_format": self.key_format,
+            "value_format": self.value_format,
+            "parse_dates": self.parse_dates,
+            "errors": self.errors.name(),
+            "params": (!params.is_empty()).then_some(params),
+        }))
+    }
+}
+
+/// Parses the value of `--param`.
+fn param(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("it must be NAME=VALUE, for $NAME in the query")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Returns a position as JSON whose value Python's scans take.
-fn json(position: Position) -> String {
-    let value = match position {
+fn json(position: Position) -> Value {
+    match position {
         Position::Earliest => "earliest".into(),
         Position::Latest => "latest".into(),
         Position::Offset(offset) => offset.into(),
         Position::Offsets(offsets) => offsets.into_iter().map(|(index, offset)| (index.to_string(), offset)).collect(),
-        Position::Time(timestamp) => serde_json::Value::from(strandline_common::datetime::show(timestamp)),
-    };
-    value.to_string()
+        Position::Time(timestamp) => strandline_common::datetime::show(timestamp).into(),
+    }
 }

@@ -75,6 +75,16 @@ def test_columns_choose_fields_and_parts_of_the_record(case: Case) -> None:
     assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.timezone.utc), "é", 0, "basic")]
 
 
+def test_keys_with_a_schema_need_no_option(case: Case) -> None:
+    case.db("CREATE TABLE t (id bigint PRIMARY KEY, n bigint)")
+    rows = pa.table({"id": [1, 2, 1], "n": [5, 6, None], "gone": [False, False, True]})
+    formats: dict[str, Any] = {"key_format": "avro", "key_schema": {"id": pa.int64()}, "value_format": "avro"}
+    with case.cluster.producer() as producer:
+        producer.send_table(case.name, rows, key=["id"], keep_key=True, tombstones="gone", **formats)
+    case.run(key="id")
+    assert case.rows() == [(2, 6)]
+
+
 @pytest.mark.parametrize("value_format", ["avro", "protobuf", "json-schema"])
 def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
     at = dt.datetime(2026, 3, 1, 1, 2, 3, 4, dt.timezone.utc)
@@ -86,7 +96,7 @@ def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
     case.db("CREATE TABLE t (id bigint, x float8, ok bool, note text, raw bytea, at timestamptz, doc jsonb, day date)")
     case.refuses(r"\(owed\).*ADD COLUMN", value_format="schema")
     case.db("ALTER TABLE t ADD owed numeric")
-    case.run(value_format="schema")
+    case.run()
     assert case.rows() == [tuple(row.values())]
 
 

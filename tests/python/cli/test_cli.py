@@ -322,7 +322,7 @@ def test_a_scan_is_written_as_parquet(bootstrap: str, table: str, tmp_path: Path
 def test_an_invalid_scan_is_refused_with_a_sentence(run: Run, table: str) -> None:
     assert "it must be table, json, csv, arrow or parquet" in run("scan", table, "--format", "xml", fails=2)
     assert '--start "soon": it must be earliest' in run("scan", table, "--start", "soon", fails=1)
-    assert '--key is "words": it must be one of binary' in run("scan", table, "--key", "words", fails=1)
+    assert '--key-format is "words": it must be one of binary' in run("scan", table, "--key", "words", fails=1)
     assert 'there is no column "size"' in run("scan", table, "--columns", "size", fails=1)
     assert "has no partition 7: it has 3" in run("scan", table, "-p", "7", fails=1)
     assert "UNKNOWN_TOPIC_OR_PARTITION" in run("scan", f"{table}-not", fails=1)

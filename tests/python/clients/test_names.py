@@ -21,9 +21,6 @@ from support import ROOT
 # The other names of parameters: the preferred name, and the functions in which they mean that.
 PARAMETERS = {
     "group": ("group_id", r".*"),
-    "isolation": ("isolation_level", r"\w*Topic\..*"),
-    "key": ("key_format", r"\w*Topic\..*"),
-    "value": ("value_format", r"\w*Topic\..*"),
     "auto_offset_reset": ("start", r".*"),
     "partitions": ("num_partitions", r".*\.create_topic"),
     "total": ("num_partitions", r".*"),
@@ -42,8 +39,6 @@ MEMBERS = {
 # An argument for each preferred name, and for the other parameters that these functions require.
 ARGUMENTS: dict[str, Any] = {
     **dict.fromkeys(("name", "topic", "dead_letter", "group_id"), "t"),
-    **dict.fromkeys(("key_format", "value_format"), "text"),
-    "isolation_level": "read_committed",
     "start": "earliest",
     "num_partitions": 1,
     "broker": 0,

@@ -5,7 +5,7 @@ import math
 import pickle
 import random
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from decimal import Decimal
 from typing import Any
@@ -330,3 +330,37 @@ def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplo
         send(own, [5000], partition=1)
         steps.take()
         assert runner.status.waits_for.startswith("later rows of in-0")
+
+
+@pytest.mark.parametrize("key", ["id", "who"])
+@pytest.mark.parametrize("has_users_first", [False, True])
+def test_a_run_warns_of_a_state_that_is_hidden_from_its_rows(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], key: str, has_users_first: bool
+) -> None:
+    users, orders = new_topic(retention_ms=-1), new_topic()
+    known = f"{users.name}_known".replace("-", "_")
+    everyone = f"FROM {known} UNION SELECT id, name FROM users"
+    query = {
+        f"{users.name}-named": f"SELECT o.id, name FROM orders o LEFT JOIN ({everyone}) k ON k.{key} = o.buyer",
+        known: f"SELECT id AS {key}, name FROM users",
+    }
+    inputs: dict[str, Any] = {
+        "users": users,
+        "orders": sl.rows(orders, schema={"id": pa.int64(), "buyer": pa.int64()}),
+        known: sl.state(key=key, schema={key: pa.int64(), "name": pa.string()}),
+    }
+    pipeline = cluster.pipeline(users.name, query, inputs=inputs)
+    with cluster.producer() as producer, warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", UserWarning)
+        producer.send_table(users, [{"id": n, "name": f"user {n}", "at": 1} for n in range(5)], timestamp="at")
+        if has_users_first:
+            pipeline.run(until="latest")
+        producer.send_table(orders, [{"id": 100 + n, "buyer": n % 5} for n in range(20)])
+        pipeline.run(until="latest")
+    assert ["only the keys of its rows" in str(it.message) for it in caught] == [True] * (key == "id")
+
+
+def test_the_warning_of_a_lag_names_the_state(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    pipeline = cluster.pipeline(topic.name, "SELECT lag(n) OVER () AS before FROM t", inputs={"t": topic})
+    with pytest.raises(sl.PipelineError, match=r"sl\.state"):
+        pipeline.apply({"t": pa.table({"n": range(20)})})

@@ -10,7 +10,6 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 import strandline as sl
-from strandline._scans import latest
 from strandline.errors import OffsetOutOfRangeError
 
 pytestmark = pytest.mark.filterwarnings("error")
@@ -37,12 +36,10 @@ def rows(scan: sl.Scan) -> list[tuple[Any, ...]]:
 def test_it_equals_a_dict(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
-    monkeypatch: pytest.MonkeyPatch,
     transactions: list[tuple[list[Any], bool]],
     as_of: int | None,
     compression: str,
 ) -> None:
-    monkeypatch.setattr(latest, "_ROWS", 1)
     topic, last, number = new_topic(3, retention_ms=-1), {}, 0
     with cluster.producer(transactional_id=topic.name, compression_type=compression) as producer:
         for records, commits in transactions:
@@ -87,6 +84,17 @@ def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callab
     with pytest.warns(UserWarning, match="before offset 1, so keys may be missing"):
         assert topic.latest().count() == 1
     assert topic.latest(start=1).count() == 1
+
+
+def test_it_does_not_warn_after_a_reset(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+    put({"id": "a"})
+    output = cluster.create_topic(f"{topic.name}-out", cleanup_policy="compact").name
+    pipeline = cluster.pipeline(topic.name, "SELECT id FROM t", inputs={"t": topic}, output=output, key="id")
+    pipeline.run(until="latest")
+    pipeline.reset(clear=True)
+    pipeline.run(until="latest")
+    assert cluster.topic(output).earliest_offsets() != [0]
+    assert cluster.topic(output).latest().count() == 1
 
 
 def test_compaction_never_removes_a_key_in_silence() -> None:

@@ -302,7 +302,7 @@ def test_invalid_json_is_an_error(flights: sl.Topic) -> None:
         flights.scan(value_format="json", schema=["carrier"])
     with pytest.raises(TypeError, match="field carrier of the schema is str: a dict needs Arrow's types"):
         flights.scan(value_format="json", schema={"carrier": str})
-    with pytest.raises(ValueError, match='value is "binary"'):
+    with pytest.raises(ValueError, match='value_format is "binary"'):
         flights.scan(schema=schema)
 
 

@@ -109,6 +109,52 @@ def test_a_missing_column_names_a_topic_that_is_read_as_bytes() -> None:
             own.sql("SELECT amount FROM framed")
 
 
+def test_a_stray_record_is_explained_and_can_be_skipped(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("stray", "hello").result()
+        producer.send_table("stray", [{"amount": 2}, {"amount": 3}])
+    query = "SELECT sum(amount) AS total FROM stray"
+    with pytest.raises(duckdb.BinderException, match=r'Topic stray is read as text.*errors="null"'):
+        cluster.sql(query)
+    assert cluster.sql(query, value_format="json", errors="null").fetchall() == [(5,)]
+    options = ["--value-format", "json", "--errors", "null", "--format", "csv", "-b", cluster.bootstrap_servers]
+    assert command("sql", f"{query} WHERE amount > $least", "--param", "least=2", *options).split() == ["total", "3"]
+
+
+def test_a_missing_column_says_where_the_key_is(cluster: sl.Cluster) -> None:
+    with pytest.raises(duckdb.BinderException, match="keep=True"):
+        cluster.sql("SELECT customer FROM customers")
+    with pytest.raises(ValueError, match="keep=True"):
+        cluster.topic("customers").scan(value_format="json", columns=["customer"])
+    with pytest.raises(duckdb.BinderException) as raised:
+        cluster.sql("SELECT sum(country) FROM customers")
+    assert "keep=True" not in str(raised.value)
+
+
+def test_a_table_may_have_the_name_of_an_option(cluster: sl.Cluster) -> None:
+    frame: Any = pl.DataFrame({"n": [1]})
+    assert cluster.sql("FROM errors, params, schema", errors=frame, params=frame, schema=frame).fetchall() == [(1,) * 3]
+    typed = cluster.sql(
+        "SELECT max(amount) FROM orders WHERE id < ?", params=[9], schema={"id": pa.int8(), "amount": pa.string()}
+    )
+    assert typed.fetchall() == [("13",)]
+    with pytest.raises(TypeError, match=r"parse_date is True: .* parse_dates"):
+        cluster.sql("FROM orders", parse_date=True)
+
+
+def test_show_tables_lists_the_topics(cluster: sl.Cluster) -> None:
+    assert cluster.sql("show /* all */ tables;").fetchall() == [(name,) for name in sorted(cluster.topics())]
+    assert cluster.sql("FROM (SHOW TABLES) WHERE name LIKE 'shop%'").fetchall() == [("shop.fees-v1",)]
+
+
+def test_auto_takes_no_schema_that_cannot_decode_the_sample(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        # These numbers begin like the id 1.
+        producer.send_table("numbers", pa.table({"n": range(2**24, 2**24 + 9)}), key="n", value="n")
+    scan = cluster.topic("numbers").scan(key_format="auto", value_format="auto")
+    assert (scan.key_format, scan.value_format) == ("binary", "binary")
+
+
 def test_the_ends_are_fixed_before_any_topic_is_read(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     shaped = latest.shaped
     with cluster.producer() as producer:

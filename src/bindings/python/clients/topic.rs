@@ -306,9 +306,11 @@ impl Topic {
     /// start : like `start` in `scan`, default "latest"
     ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
     ///     or after it, and all that follow.
-    /// partitions, columns, headers, key_format, value_format, schema, binary, errors, isolation_level, tombstones, strict
+    /// partitions, columns, headers, key_format, value_format, schema, parse_dates
     ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
     ///     in an empty topic, from the first batch.
+    /// binary, errors, isolation_level, tombstones, strict
+    ///     As in `scan`.
     /// batch_rows : int, default 65536
     ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
     /// max_wait : float, str or timedelta, default 1.0
@@ -323,8 +325,6 @@ impl Topic {
     ///     Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
     ///     them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
     ///     by default, they belong to another member already.
-    /// key, value, isolation : str, optional
-    ///     Other names for `key_format`, `value_format` and `isolation_level`.
     ///
     /// Raises
     /// ------
@@ -350,13 +350,14 @@ impl Topic {
     #[pyo3(
         signature = (
             start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
-            binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation_level=None,
-            tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None, key=None, value=None, isolation=None
+            parse_dates=false, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
+            isolation_level=None, tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
+            key=None, value=None, isolation=None
         ),
         text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
-            value_format='binary', schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, \
-            commit=True, isolation_level='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, \
-            on_lost=None, key=None, value=None, isolation=None)"
+            value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', batch_rows=None, \
+            max_wait=None, group_id=None, commit=True, isolation_level='read_committed', tombstones=None, strict=False, \
+            on_assign=None, on_revoke=None, on_lost=None)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn stream<'py>(
@@ -369,6 +370,7 @@ impl Topic {
         key_format: Option<&str>,
         value_format: Option<&str>,
         schema: Option<&Bound<'py, PyAny>>,
+        parse_dates: bool,
         binary: &str,
         errors: &str,
         batch_rows: Option<usize>,
@@ -395,6 +397,7 @@ impl Topic {
             key: either!(key_format, key)?,
             value: either!(value_format, value)?,
             schema,
+            parse_dates,
             binary,
             errors,
             batch_rows,

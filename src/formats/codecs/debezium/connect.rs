@@ -25,7 +25,7 @@ pub(crate) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "
 /// The other fields of a change without the fields `before` and `after`.
 const ENVELOPE: [&str; 6] = [OPERATION, "source", "transaction", "ts_ms", "ts_us", "ts_ns"];
 const FLATTENED: &str =
-    "it has op, but neither before nor after: read flattened changes with value=\"json\" or \"schema\"";
+    "it has op, but neither before nor after: read flattened changes with value_format=\"json\" or \"schema\"";
 /// How deep types are followed into each other, and how many of them.
 const MAX_DEPTH: usize = 50;
 const MAX_TYPES: usize = 100_000;

@@ -1,0 +1,91 @@
+//! Infers a date or a timestamp from the strings of a field, if all are in ISO 8601.
+//!
+//! | strings | type |
+//! |---|---|
+//! | only dates, such as `2026-03-02` | date32 |
+//! | times without a zone, such as `2026-03-02T12:00` or `2026-03-02 12:00:00.5`, and dates | timestamp without a zone |
+//! | at least one time with `Z` or an offset | timestamp in UTC; a time without a zone is in UTC |
+//!
+//! A timestamp counts microseconds, or nanoseconds if a string needs them.
+
+use std::sync::LazyLock;
+
+use arrow_array::timezone::Tz;
+use arrow_schema::{DataType, TimeUnit};
+
+use crate::moment;
+
+static UTC: LazyLock<Option<Tz>> = LazyLock::new(|| "+00:00".parse().ok());
+
+/// What the strings of one field have been.
+#[derive(Debug, Default)]
+pub(crate) struct Dates {
+    has_date: bool,
+    has_other_text: bool,
+    has_time: bool,
+    has_zone: bool,
+    exceeds_micros: bool,
+    exceeds_nanos: bool,
+}
+
+impl Dates {
+    /// Adds a JSON string with its quotes.
+    pub(crate) fn see(&mut self, string: &[u8]) {
+        self.has_other_text = self.has_other_text || self.add(string).is_none();
+    }
+
+    fn add(&mut self, string: &[u8]) -> Option<()> {
+        let text = strandline_json::raw::string(string)?;
+        let rest = after(text.as_bytes(), b"9999-99-99")?;
+        if let [separator, time @ ..] = rest {
+            let zone = after_time(time).filter(|_| matches!(separator, b'T' | b' '))?;
+            self.has_time = true;
+            self.has_zone |= !zone.is_empty();
+            is_zone(zone).then_some(())?;
+        }
+        let fits = |unit| UTC.as_ref().and_then(|utc| moment::timestamp(&text, unit, utc)).is_some();
+        self.exceeds_micros |= !fits(TimeUnit::Microsecond);
+        self.exceeds_nanos |= !fits(TimeUnit::Nanosecond);
+        self.has_date = true;
+        (!self.exceeds_micros || !self.exceeds_nanos).then_some(())
+    }
+
+    /// Returns the type that holds all strings; `None` if that is text.
+    pub(crate) fn data_type(&self) -> Option<DataType> {
+        if self.has_other_text || !self.has_date {
+            return None;
+        }
+        let unit = if self.exceeds_micros { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
+        let zone = self.has_zone.then(|| "UTC".into());
+        Some(if self.has_time { DataType::Timestamp(unit, zone) } else { DataType::Date32 })
+    }
+}
+
+/// Returns the rest of a text that begins with this pattern. A digit of the pattern is the greatest one for its place.
+fn after<'a>(text: &'a [u8], pattern: &[u8]) -> Option<&'a [u8]> {
+    let (start, rest) = text.split_at_checked(pattern.len())?;
+    let is_match = |(own, wanted): (&u8, &u8)| match wanted {
+        b'0'..=b'9' => (b'0'..=*wanted).contains(own),
+        _ => own == wanted,
+    };
+    start.iter().zip(pattern).all(is_match).then_some(rest)
+}
+
+/// Returns the rest of a text that begins with a time of day. Its seconds and their fraction are optional.
+fn after_time(text: &[u8]) -> Option<&[u8]> {
+    let rest = after(text, b"29:59")?;
+    let Some(rest) = after(rest, b":59") else { return Some(rest) };
+    let Some(rest) = after(rest, b".9") else { return Some(rest) };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    Some(&rest[digits..])
+}
+
+/// Returns whether a text is empty, `Z`, or an offset from UTC.
+fn is_zone(text: &[u8]) -> bool {
+    let patterns: [&[u8]; 3] = [b"29:59", b"2959", b"29"];
+    match text {
+        [] | [b'Z'] => true,
+        [b'+' | b'-', offset @ ..] => patterns.iter().any(|it| after(offset, it).is_some_and(<[u8]>::is_empty)),
+        _ => false,
+    }
+}

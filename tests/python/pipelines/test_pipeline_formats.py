@@ -1,0 +1,77 @@
+"""A pipeline takes the format of an input from its records, and keeps it."""
+
+import inspect
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline.typing import ReadOptions, ScanOptions
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def run(cluster: sl.Cluster, name: str, query: str = "SELECT n FROM t", **options: Any) -> list[Any]:
+    """Run a pipeline on the topic with its name, and return the first field of all its results."""
+    output = f"{name}-out"
+    cluster.pipeline(name, query, inputs={"t": sl.rows(name, **options)}, output=output).run(until="latest")
+    table = cluster.topic(output).to_pyarrow(value_format="json", columns=["value"])
+    return table[0].to_pylist() if table.num_rows else []
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.parametrize("options", [{}, {"value_format": "auto"}, {"schema": {"n": pa.int64()}}], ids=[*"abc"])
+def test_records_with_a_schema_need_no_option(cluster: sl.Cluster, form: Any, options: Any) -> None:
+    name = cluster.create_topic(f"{form}-{'-'.join(options)}").name
+    assert run(cluster, name, **options) == []
+    with cluster.producer() as producer:
+        for n in (1, 2):
+            producer.send_table(name, [{"n": n}], value_format=form)
+            assert run(cluster, name, **options) == [1, 2][:n]
+
+
+def test_stray_records_change_no_choice(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("stray", "hello").result()
+        assert run(cluster, "stray", errors="reject") == []
+        producer.send_table("stray", [{"n": 1}], value_format="avro")
+        assert run(cluster, "stray", errors="reject") == [1]
+        producer.send("stray", {"n": 2}).result()
+        producer.send_table("stray", [{"n": 3}], value_format="avro")
+    assert run(cluster, "stray", errors="reject") == [1, 3]
+    assert cluster.topic("stray-rejected").scan().count() == 2
+
+
+def test_values_of_a_json_schema_stay_json(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send_table("framed", pa.table({"day": pa.array([0], pa.date32())}), value_format="json-schema")
+    assert run(cluster, "framed", "SELECT typeof(day) AS kind FROM t") == ["VARCHAR"]
+
+
+def test_auto_reads_texts(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("lines", "hello", key="to").result()
+    query = "SELECT upper(key || value) AS line FROM t"
+    assert run(cluster, "lines", query, key_format="auto", value_format="auto") == ["TOHELLO"]
+
+
+def test_each_signature_shows_the_options_for_reading(cluster: sl.Cluster) -> None:
+    topic = cluster.create_topic("shown")
+    short = ["scan", "latest", "head", "tail", "to_pandas", "to_polars", "to_pyarrow", "to_duckdb", "write_parquet"]
+    for name in short:
+        assert ScanOptions.__annotations__.keys() <= inspect.signature(getattr(topic, name)).parameters.keys(), name
+    functions: list[Any] = [topic.scan, topic.stream, cluster.sql, sl.rows, sl.table]
+    for function in functions:
+        parameters = inspect.signature(function).parameters.keys()
+        assert ReadOptions.__annotations__.keys() <= parameters
+        assert parameters.isdisjoint({"value", "isolation"})
+    older: dict[str, Any] = {"key": "utf8", "value": "json"}
+    assert sl.rows("t", **older) == sl.rows("t", key_format="text", value_format="json")

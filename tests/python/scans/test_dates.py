@@ -1,0 +1,135 @@
+"""`parse_dates` makes times of texts in ISO 8601 at every entry. Without it, a query that compares such texts warns."""
+
+import datetime as dt
+import pickle
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+MICROS, IN_UTC = pa.timestamp("us"), pa.timestamp("us", "UTC")
+HOURS = [dt.datetime(2026, 3, 1) + dt.timedelta(hours=hours) for hours in range(72)]
+SECOND_DAY = "day = '2026-03-02'"
+
+
+@pytest.fixture(scope="module")
+def sales(cluster: sl.Cluster) -> sl.Topic:
+    topic = cluster.create_topic("sales-with-dates")
+    with cluster.producer() as producer:
+        rows = [{"day": it.replace(hour=0), "meta": {"seen": it}, "kind": "tea"} for it in HOURS]
+        producer.send_table(topic, rows)
+    return topic
+
+
+def test_a_field_gets_the_type_that_holds_all_its_texts(topic: sl.Topic, put: Callable[..., None]) -> None:
+    cases = [
+        (["2026-03-02", None], pa.date32()),
+        (["2026-03-02", "2026-03-02 12:00"], MICROS),
+        (["9999-12-31T23:59:59.999999", "0001-01-01T00:00:00"], MICROS),
+        (["2026-03-02T12:00:00Z", "2026-03-02T12:00:00"], IN_UTC),
+        (["2026-03-02T12:00:00+0100", "2026-03-02T12:00:00.5-01:00"], IN_UTC),
+        (["2026-03-02T12:00:00.000000001", "2026-03-02"], pa.timestamp("ns")),
+        (["2026-03-02T12:00:00.000000001", "9999-01-01"], pa.string()),
+        (["2026-03-02", "2026-02-30"], pa.string()),
+        (["2026-03-02", "soon"], pa.string()),
+        (["20260302", "2026"], pa.string()),
+        (["2016-12-31T23:59:60Z", None], pa.string()),
+        (["2026-03-02", 5], pa.string()),
+        ([["2026-03-02"], []], pa.list_(pa.date32())),
+    ]
+    put(*({f"f{at}": values[row] for at, (values, _) in enumerate(cases)} for row in (0, 1)))
+    table = topic.to_pyarrow(value_format="json", parse_dates=True, columns=["value"])
+    assert table.schema.types == [kind for _, kind in cases]
+    assert table["f4"][0].as_py() == dt.datetime(2026, 3, 2, 11, tzinfo=dt.timezone.utc)
+    assert topic.scan(value_format="json", columns=["f0", "f3"]).schema.types == [pa.string()] * 2
+
+
+@pytest.mark.parametrize(("odd", "kind"), [("soon", pa.string()), (5, pa.string()), ("2026-03-02T01:00", MICROS)])
+def test_a_value_outside_the_sample_widens_its_column(
+    topic: sl.Topic, producer: sl.Producer, odd: object, kind: pa.DataType
+) -> None:
+    producer.send_table(topic, [{"day": odd if n == 700 else "2026-03-02"} for n in range(3000)])
+    scan = pickle.loads(pickle.dumps(topic.scan(value_format="json", parse_dates=True, columns=["day"])))
+    assert scan.schema.types == [pa.date32()]
+    assert scan.to_pyarrow().schema.types == [kind]
+
+
+def test_each_entry_parses_dates(cluster: sl.Cluster, sales: sl.Topic, new_topic: Callable[..., sl.Topic]) -> None:
+    query = f'SELECT count(*) FROM "{sales.name}" WHERE {SECOND_DAY}'
+    assert cluster.sql(query, parse_dates=True).fetchall() == [(24,)]
+    with sales.stream("earliest", value_format="auto", parse_dates=True) as stream:
+        assert next(stream).schema.field("meta").type == pa.struct({"seen": MICROS})
+    empty = new_topic()
+    with empty.stream(value_format="json", parse_dates=True, max_wait=0) as stream, cluster.producer() as producer:
+        producer.send(empty, {"day": "2026-03-02"}).result()
+        assert next(stream)["day"].type == pa.date32()
+    inputs = {"sales": sl.rows(sales, parse_dates=True)}
+    pipeline = cluster.pipeline(sales.name, f"SELECT kind FROM sales WHERE {SECOND_DAY}", inputs=inputs, output=empty)
+    assert pipeline.run(until="latest").written == 24
+    assert len(pipeline.apply({"sales": pa.table({"day": ["2026-03-02T00:00:00"], "kind": ["tea"]})})) == 1
+
+    def command(*arguments: str) -> subprocess.CompletedProcess[str]:
+        options = ["-b", cluster.bootstrap_servers, "--format", "csv"]
+        return subprocess.run(
+            [sys.executable, "-m", "strandline", *arguments, *options], capture_output=True, text=True, check=True
+        )
+
+    assert command("sql", query, "--parse-dates").stdout.split()[1] == "24"
+    assert "parse_dates" in command("sql", query).stderr
+    scan = ["scan", sales.name, "--value-format", "json", "--parse-dates", "--format", "arrow"]
+    written = subprocess.check_output([sys.executable, "-m", "strandline", *scan, "-b", cluster.bootstrap_servers])
+    assert pa.ipc.open_stream(written).schema.field("day").type == MICROS
+
+
+@pytest.mark.parametrize(
+    ("query", "params"),
+    [
+        ("FROM t WHERE day = '2026-03-02'", None),
+        ("FROM t WHERE '2026-03-02' <= t.\"Day\"", None),
+        ("FROM t WHERE day NOT BETWEEN '2026-03-02' AND '2026-03-03'", None),
+        ("FROM t WHERE meta.seen IN ('2026-03-02')", None),
+        ("FROM t WHERE day > ?", ["2026-03-02"]),
+        ("FROM t WHERE $since < day", {"since": "2026-03-02"}),
+        ("SELECT kind FROM t GROUP BY kind HAVING max(day) > '2026-03-02'", None),
+        ("FROM (SELECT day AS d FROM t) WHERE d = '2026-03-02'", None),
+        ("SELECT * REPLACE (day::DATE AS day) FROM t WHERE day = '2026-03-02'", None),
+        ("CREATE TABLE some_days AS FROM t WHERE day = '2026-03-02'; FROM some_days", None),
+    ],
+)
+def test_a_comparison_of_letters_warns(cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any) -> None:
+    with pytest.warns(UserWarning, match=r"(day|meta\.seen) of topic .* parse_dates=True") as caught:
+        cluster.sql(query, params=params, t=sales)
+    assert [it.filename for it in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "FROM t WHERE kind = 'tea' AND timestamp > '2026-03-02'",
+        "FROM t WHERE day::TIMESTAMP = '2026-03-02' OR '2026-03-02' = CAST(day AS DATE)",
+        "FROM t WHERE day = DATE '2026-03-02' OR day = '2026-03-02'::DATE OR day LIKE '2026-03%'",
+        "WITH typed AS (SELECT day::DATE AS day FROM t) FROM typed WHERE day = '2026-03-02'",
+        "FROM t -- WHERE day = '2026-03-02'",
+    ],
+)
+def test_other_comparisons_do_not_warn(cluster: sl.Cluster, sales: sl.Topic, query: str) -> None:
+    assert len(cluster.sql(query, t=sales)) > 0
+
+
+def test_a_pipeline_warns_too(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
+    query = f"SELECT kind FROM sales WHERE {SECOND_DAY}"
+    with pytest.warns(UserWarning, match="day of topic .* parse_dates=True"):
+        cluster.pipeline(topic.name, query, inputs={"sales": sales}, output=topic).run(until="latest")
+
+
+def test_a_function_of_times_names_the_option(cluster: sl.Cluster, sales: sl.Topic) -> None:
+    with pytest.raises(duckdb.BinderException, match=r"day of topic .* parse_dates=True"):
+        cluster.sql("SELECT year(day) FROM t", t=sales)

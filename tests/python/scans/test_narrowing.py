@@ -1,0 +1,118 @@
+"""A query reads only the records that it needs, with the same result, and no reader keeps a process from ending."""
+
+import datetime as dt
+import subprocess
+import sys
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._scans import reading
+
+DAY = 1_767_225_600_000
+
+
+@pytest.fixture(scope="module")
+def events(cluster: sl.Cluster) -> sl.Topic:
+    """Three partitions of 100 records, one each second."""
+    topic = cluster.create_topic("events-to-narrow", num_partitions=3, retention_ms=-1)
+    numbers = range(300)
+    table = pa.table({"n": numbers, "at": [DAY + n // 3 * 1000 for n in numbers], "to": [n % 3 for n in numbers]})
+    with cluster.producer() as producer:
+        producer.send_table(topic, table, timestamp="at", partition="to")
+    return topic
+
+
+@pytest.mark.parametrize(
+    ("query", "params", "read"),
+    [
+        ("FROM t LIMIT 5", None, 5),
+        ("SELECT abs(n) + 1 FROM t LIMIT ? OFFSET 2", [5], 7),
+        ("SELECT sum(n) FROM (FROM t LIMIT 5)", None, 5),
+        ("SELECT sum(n) FROM t LIMIT 5", None, 300),
+        ("SELECT DISTINCT partition FROM t ORDER BY 1 LIMIT 5", None, 300),
+        ("SELECT count(*) OVER () FROM t LIMIT 5", None, 300),
+        ("FROM t ORDER BY n DESC LIMIT 5", None, 300),
+        ("FROM t WHERE n > 200 LIMIT 5", None, 300),
+        ("FROM t LIMIT 10%", None, 300),
+        ("FROM t WHERE partition > 1 AND n::TEXT != 'x'", None, 100),
+        ('FROM t WHERE partition IN (0, 1) AND "offset" BETWEEN $a AND $b', {"a": 10, "b": "19"}, 20),
+        ('FROM t WHERE 90 <= "offset"', None, 30),
+        ('FROM t WHERE "offset" > 89.5', None, 300),
+        ('FROM t WHERE "offset" < 5 OR n = 200', None, 300),
+        ("FROM t WHERE timestamp >= '2026-01-01 00:01:30'", None, 30),
+        ("FROM t WHERE timestamp < TIMESTAMP '2026-01-01' + INTERVAL 9500 MILLISECONDS", None, 30),
+        ("FROM t WHERE timestamp = ?", [dt.datetime(2026, 1, 1, 0, 0, 7)], 3),
+        ("FROM t WHERE timestamp > now() + INTERVAL 100 YEARS", None, 0),
+        ("FROM t WHERE timestamp < now() - INTERVAL 100 YEARS", None, 300),
+        ("FROM range(3) r LEFT JOIN t x ON n = range WHERE x.partition = 2", None, 100),
+        ("FROM range(3) r ASOF JOIN t x ON range >= n WHERE x.partition = 1", None, 300),
+        ("SELECT (SELECT count(*) FROM t) FROM t WHERE partition = 2", None, 300),
+        ("FROM (SELECT n AS partition FROM t) WHERE partition = 200", None, 300),
+    ],
+)
+def test_a_query_reads_what_it_needs(
+    cluster: sl.Cluster, events: sl.Topic, monkeypatch: pytest.MonkeyPatch, query: str, params: Any, read: int
+) -> None:
+    connection = duckdb.connect()
+    connection.execute("SET TimeZone = 'UTC'")
+    connection.register("t", events.to_pyarrow(key_format="auto", value_format="auto"))
+    counts, held = [], reading.held_for_queries
+
+    def counting(scan: Any) -> Any:
+        counts.append(scan.count())
+        return held(scan)
+
+    monkeypatch.setattr(reading, "held_for_queries", counting)
+    found = cluster.sql(query, params=params, t=events)
+    assert counts == [read]
+    assert found.to_arrow_table().to_pylist() == connection.sql(query, params=params).to_arrow_table().to_pylist()
+
+
+def test_a_limit_stops_the_reading_of_a_streamed_topic(
+    topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    producer.send_table(topic, pa.table({"n": range(50_000)}))
+    complete, batches = reading.complete, []
+
+    def counting(scan: Any, views: bool) -> Any:
+        for batch in complete(scan, views):
+            batches.append(batch)
+            yield batch
+
+    monkeypatch.setattr(reading, "complete", counting)
+    scan = topic.scan(value_format="json", schema={"n": pa.int64()}, batch_rows=500)
+    assert scan.to_duckdb().filter("n >= 1000").limit(1).select("n").fetchall() == [(1000,)]
+    assert scan.dataset().head(1, columns=["n"]).to_pylist() == [{"n": 0}]
+    assert len(batches) < 20
+
+
+# A thread of Arrow still reads a scan without an end when the program ends.
+ABANDONING = """
+import sys, threading
+import pyarrow as pa, pyarrow.dataset, strandline as sl
+from strandline._scans import reading
+
+cluster = sl.Cluster()
+with cluster.producer() as producer:
+    producer.send_table("events", pa.table({"n": range(5000)}))
+complete, is_reading = reading.complete, threading.Event()
+
+def endless(scan, views):
+    while True:
+        yield from complete(scan, views)
+        is_reading.set()
+
+reading.complete = endless
+scan = cluster.topic("events").scan(value_format="json", schema={"n": pa.int64()})
+reader = scan.dataset().scanner(filter=pa.dataset.field("n") < 0).to_reader()
+assert is_reading.wait(30)
+"""
+
+
+def test_a_reader_on_a_thread_of_arrow_lets_the_process_end() -> None:
+    ended = subprocess.run([sys.executable, "-c", ABANDONING], capture_output=True, text=True, timeout=60, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
