@@ -57,15 +57,21 @@ class Capture(BaseJob[PipelineStatus]):
         The database, as libpq takes it. The role has REPLICATION, owns the tables, and may create in the database.
     tables : list of str, or dict of str to list of str
         Each is `table` or `schema.table`, with a primary key and `REPLICA IDENTITY FULL`. A dict chooses columns.
+    publication : str, optional
+        A publication that exists, and has all changes of the tables. The capture never alters or drops it, and its
+        role needs only REPLICATION and SELECT. By default the capture creates the publication `NAME`.
     """
 
     _kind = "capture"
 
-    def __init__(self, client: Cluster | Client, name: str, url: str, *, tables: CapturedTables) -> None:
+    def __init__(
+        self, client: Cluster | Client, name: str, url: str, *, tables: CapturedTables, publication: str | None = None
+    ) -> None:
         """Check the arguments; sends no request."""
         _check_libraries("a capture")
         given = tables if isinstance(tables, Mapping) else dict.fromkeys(_listed(tables))
-        self._spec = CaptureSpec(name, url, {table: None if it is None else _listed(it) for table, it in given.items()})
+        columns = {table: None if it is None else _listed(it) for table, it in given.items()}
+        self._spec = CaptureSpec(name, url, columns, publication)
         self._given_client = client
 
     @property
@@ -86,9 +92,9 @@ class Capture(BaseJob[PipelineStatus]):
         return topic.startswith(f"{self.name}.")
 
     def reset(self) -> None:
-        """Stop it wherever it runs, drop its slot and its publication, and forget its state.
+        """Stop it wherever it runs, drop its slot and the publication that it has created, and forget its state.
 
-        Its topics stay. The next run reads the tables again, and writes a tombstone for each key that is gone.
+        Its topics stay. The next run reads the tables again, and writes what differs from the topics.
         """
         self._stop_earlier()
         self._new_runner(None).reset()

@@ -237,10 +237,14 @@ CapturedTables: TypeAlias = str | Sequence[str] | Mapping[str, Sequence[str] | N
 """The tables of a capture. A dict has the columns of each table, or `None` for all of them."""
 
 
-class CaptureOptions(TypedDict):
-    """The keywords of `Capture`."""
-
+class _Source(TypedDict):
     tables: CapturedTables
+
+
+class CaptureOptions(_Source, total=False):
+    """The keywords of `Capture`, of which `tables` is required."""
+
+    publication: str | None
 
 
 class _Target(TypedDict):

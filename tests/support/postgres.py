@@ -1,6 +1,7 @@
 """A PostgreSQL server in a temporary folder. `PG_BIN` is the folder of its programs; by default Debian's newest.
 
-The server has German dates and a zone of +05:45, and the role `app` is no superuser.
+The server has German dates and a zone of +05:45, and the role `app` is no superuser. A commit waits for a standby,
+which never comes, only if its transaction asks for that.
 """
 
 import itertools
@@ -17,6 +18,7 @@ from unittest import mock
 import psycopg
 
 from support.brokers import Missing, free_port
+from support.waiting import until
 
 PASSWORD = "s3cret"
 _NUMBERS = itertools.count()
@@ -45,9 +47,49 @@ class Database:
             cursor = db.execute(statements)
             return cursor.fetchall() if cursor.description else []
 
+    @property
+    def version(self) -> int:
+        return int(self("SHOW server_version_num")[0][0]) // 10000
+
+    def restored(self) -> "Database":
+        """Return another database into which a dump of this one is restored."""
+        other = self.server.database()
+        dump = subprocess.check_output([_programs() / "pg_dump", self.url])
+        subprocess.run([_programs() / "psql", "-q", other.url], input=dump, stdout=subprocess.DEVNULL, check=True)
+        return other
+
     def table(self, name: str, columns: str) -> None:
         """Create a table that can be captured."""
         self(f"CREATE TABLE {name} ({columns}); ALTER TABLE {name} REPLICA IDENTITY FULL")
+
+
+class Invisible:
+    """A transaction whose commit is in the WAL, but is not visible and keeps its locks until `close`."""
+
+    def __init__(self, db: Database, statements: str) -> None:
+        self._connection = db.connect()
+        self.pid = self._connection.info.backend_pid
+        try:
+            self._connection.execute(f"SET synchronous_commit = on; {statements}")
+        except psycopg.Error:
+            self._connection.close()
+            raise
+        self._connection.pgconn.send_query(b"COMMIT")
+        query = f"SELECT 1 FROM pg_stat_activity WHERE pid = {self.pid} AND wait_event = 'SyncRep'"
+        until("the commit waits for the standby", lambda: db(query))
+
+    def close(self) -> None:
+        if not self._connection.closed:
+            self._connection.cancel_safe()
+            while self._connection.pgconn.get_result() is not None:
+                pass
+            self._connection.close()
+
+    def __enter__(self) -> "Invisible":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
 class Postgres:
@@ -66,9 +108,9 @@ class Postgres:
         """End all its processes at once, and start it again."""
         self.control("restart", "-m", "immediate")
 
-    def admin(self, *statements: str) -> None:
+    def admin(self, *statements: str, database: str = "postgres") -> None:
         """Run statements as the superuser."""
-        with psycopg.connect(f"postgresql://boss:{PASSWORD}@127.0.0.1:{self.port}/postgres", autocommit=True) as db:
+        with psycopg.connect(f"postgresql://boss:{PASSWORD}@127.0.0.1:{self.port}/{database}", autocommit=True) as db:
             for statement in statements:
                 db.execute(statement)
 
@@ -91,6 +133,7 @@ def postgres() -> Iterator[Postgres]:
             "init", "-o", f"-N -A scram-sha-256 -U boss --pwfile {server.folder}/password -E UTF8 --no-locale"
         )
         settings = "wal_level=logical fsync=off timezone=Asia/Kathmandu datestyle=German max_replication_slots=50"
+        settings += " synchronous_standby_names=missing synchronous_commit=local"
         server.control("start", "-o", f"-k '' -h 127.0.0.1 -p {server.port} -c {' -c '.join(settings.split())}")
         try:
             server.admin(f"CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'")

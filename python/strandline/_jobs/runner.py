@@ -80,6 +80,10 @@ class BaseRunner(ABC, Generic[StatusT]):
     def interrupt(self) -> None:
         """End a wait that does not look at `stopping`, if the job has such waits."""
 
+    def left_behind(self) -> str | None:
+        """Return the harm that is done while the job does not run, if there is any."""
+        return None
+
     def pause(self, seconds: float) -> None:
         """Wait, unless the job is stopped."""
         if self.stopping.wait(seconds):

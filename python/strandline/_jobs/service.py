@@ -148,5 +148,8 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
     finally:
         for live in running.values():
             live._halt()
+        if not signals:
+            for harm in filter(None, (live._runner.left_behind() for live in running.values())):
+                print(f"strandline: all jobs of the file have stopped, and {harm}", file=sys.stderr)
     for live in running.values():
         live.status()

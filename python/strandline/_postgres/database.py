@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from abc import abstractmethod
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -10,7 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
-from strandline.errors import PipelineError
+from strandline.errors import KafkaError, PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,6 +32,10 @@ _SETTINGS = {
     "statement_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
 }
+# The timeouts that later versions have too, with the first of those versions.
+_LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000}
+# The time between measurements of the lag, in seconds.
+MEASURE = 1.0
 # The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
 # a slot that another backend holds, and a standby that has not been promoted yet.
 _PASSING = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
@@ -49,6 +55,12 @@ def one(db: Connection, query: str, *values: object) -> Any:
     """Return the first value of a query's result, or `None` if it has no row."""
     row = db.execute(query, values or None).fetchone()
     return None if row is None else row[0]
+
+
+def results(db: Connection, *statements: str) -> list[list[Any]]:
+    """Send statements in one message, which is one transaction, and return the rows of each query among them."""
+    cursor = db.execute("; ".join(statements))
+    return [it.fetchall() for it in cursor.results() if it.description is not None]
 
 
 def reason(error: psycopg.Error) -> str:
@@ -74,6 +86,23 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         super().__init__(name, client, until, PipelineStatus())
         self._url = url
         self._connections: list[Connection] = []
+        # Held while the status is changed, which the thread of `watch` does too.
+        self.reporting = threading.RLock()
+
+    def report(self, **counts: Any) -> None:
+        """Replace some counts of the status."""
+        with self.reporting:
+            super().report(**counts)
+
+    @abstractmethod
+    def watch(self, done: threading.Event) -> None:
+        """Measure the lag in a thread of its own until `done`, so that it is right also while a step is stuck."""
+
+    def _keep_watching(self, done: threading.Event) -> None:
+        while not done.wait(MEASURE):
+            # The job's own thread reports an outage.
+            with suppress(psycopg.Error, KafkaError, PipelineError):
+                self.watch(done)
 
     def _options(self) -> dict[str, Any]:
         """Return the options beside the URL. libpq's messages about a malformed URL may quote the password."""
@@ -93,7 +122,8 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         with closing(psycopg.connect(self._url, **self._options(), **options)) as db:
             self._connections.append(db)
             try:
-                db.execute("; ".join(f"SET {name} = '{value}'" for name, value in _SETTINGS.items()))
+                timeouts = {name: "0" for name, first in _LATER_TIMEOUTS.items() if db.info.server_version >= first}
+                results(db, *(f"SET {name} = '{value}'" for name, value in (timeouts | _SETTINGS).items()))
                 yield db
             finally:
                 self._connections.remove(db)
@@ -120,5 +150,12 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
 
     def run(self) -> PipelineStatus:
         """Run until it is stopped, or has caught up."""
-        with self.explained():
-            return super().run()
+        done = threading.Event()
+        watcher = threading.Thread(target=self._keep_watching, args=[done], name="strandline-lag", daemon=True)
+        watcher.start()
+        try:
+            with self.explained():
+                return super().run()
+        finally:
+            done.set()
+            watcher.join(MEASURE)

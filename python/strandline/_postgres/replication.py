@@ -5,7 +5,7 @@ from __future__ import annotations
 import selectors
 import struct
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import psycopg
 from psycopg.pq import ExecStatus
@@ -14,7 +14,7 @@ from strandline._clock import monotonic
 from strandline._postgres.database import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Iterator
 
     from strandline._postgres.database import Connection
 
@@ -33,49 +33,20 @@ _NULL, _UNCHANGED = b"nu"
 Row = list[bytes | None]
 
 
-def lsn_of(text: str) -> int:
-    """Return the number of an LSN such as `16/B374D848`."""
-    high, low = text.split("/")
-    return int(high, 16) << 32 | int(low, 16)
-
-
 def _error(result: Any) -> psycopg.Error:
     if result is None or result.status != ExecStatus.FATAL_ERROR or not result.error_field(ord("C")):
         return psycopg.OperationalError("the server has ended the connection")
     return psycopg.errors.error_from_result(result)
 
 
-def copied(db: Connection, query: str, count: int, size: int) -> Generator[bytes, None, None]:
-    """Yield the rows of a query as CSV, in parts of at most `count` rows and about `size` bytes.
-
-    This is psycopg's `copy` without a generator for each row, which would take more time than the rest of a snapshot.
-    """
-    with db.cursor().copy(f"COPY ({query}) TO STDOUT (FORMAT csv, FORCE_QUOTE *)") as copy:
-        part, rows, ready = bytearray(), 0, db.pgconn.get_copy_data
-        while True:
-            length, row = ready(1)
-            if length == -1:
-                results = list(iter(db.pgconn.get_result, None))
-                if not results or results[0].status != ExecStatus.COMMAND_OK:
-                    raise _error(results[0] if results else None)
-                break
-            if length == 0 and not (row := memoryview(copy.read())):
-                break
-            part += row
-            if (rows := rows + 1) >= count or len(part) >= size:
-                yield bytes(part)
-                part, rows = bytearray(), 0
-    if part:
-        yield bytes(part)
-
-
 class Stream:
     """The changes of a slot after an LSN. `confirmed` is the LSN up to which the server may forget them."""
 
-    def __init__(self, db: Connection, name: str, lsn: int) -> None:
+    def __init__(self, db: Connection, name: str, publication: str, lsn: int) -> None:
         """Start to stream on a replication connection."""
         db.execute(f"SET wal_sender_timeout = '{SENDER_TIMEOUT}'")
-        options = f"(proto_version '1', publication_names '{quoted(name)}')"
+        names = quoted(publication).replace("'", "''")
+        options = f"(proto_version '1', publication_names '{names}')"
         command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
         self._connection, self.confirmed, self._replied_at = db.pgconn, lsn, 0.0
         if (result := self._connection.exec_(command.encode())).status != ExecStatus.COPY_BOTH:
@@ -129,15 +100,26 @@ def table_of(message: bytes) -> int:
     return int(_LENGTH(message, START + 1)[0])
 
 
-def relation(message: bytes) -> dict[str, list[int]]:
-    """Return the type and its modifier for each column of a Relation."""
+class Relation(NamedTuple):
+    """A table as it is for the changes that follow."""
+
+    oid: int
+    # Whether it has `REPLICA IDENTITY FULL`.
+    has_whole_rows: bool
+    # The type and its modifier for each column.
+    columns: dict[str, list[int]]
+
+
+def relation(message: bytes) -> Relation:
+    """Return the contents of a Relation."""
     at = message.index(0, message.index(0, START + 5) + 1) + 2
+    has_whole_rows = message[at - 1 : at] == b"f"
     count, at, columns = struct.unpack_from(">H", message, at)[0], at + 2, {}
     for _ in range(count):
         end = message.index(0, at + 1)
         columns[message[at + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
         at = end + 9
-    return columns
+    return Relation(table_of(message), has_whole_rows, columns)
 
 
 def truncated(message: bytes) -> tuple[int, ...]:

@@ -159,7 +159,8 @@ class Reader:
         for at, column in enumerate(self.target.written):
             text = texts[column.name]
             if column.type == BYTEA:
-                text = pc.binary_join_element_wise("\\x", text, "")
+                # A capture writes a domain over `bytea` as PostgreSQL's text, which has the prefix already.
+                text = pc.if_else(pc.starts_with(text, "\\x"), text, pc.binary_join_element_wise("\\x", text, ""))
             elif column.type in (TIMESTAMP, TIMESTAMPTZ):
                 # The server would read the seconds 1700000101 as the first of January of the year 170000.
                 is_count = pc.and_(pc.ascii_is_decimal(text), pc.greater(pc.binary_length(text), 8))

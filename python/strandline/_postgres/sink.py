@@ -29,6 +29,7 @@ from strandline.errors import JobError, PipelineError
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
+    import threading
     from collections.abc import Iterator
 
     from strandline._jobs.status import PipelineStatus
@@ -167,6 +168,16 @@ class SinkRunner(DatabaseRunner):
             self.report(lag=lag_of(scan.ranges, positions if lineage.continues(saved_id) else {}))
         return self.status
 
+    def watch(self, done: threading.Event) -> None:
+        """Measure the lag once."""
+        if self._offsets:
+            ranges = self.topic.scan(columns=["offset"]).ranges
+            self._report_lag(self._goal or {partition: end for partition, (_, end) in ranges.items()})
+
+    def _report_lag(self, ends: dict[int, int]) -> None:
+        with self.reporting:
+            self.report(lag=sum(max(0, end - self._offsets.get(partition, 0)) for partition, end in ends.items()))
+
     def _count_committed(self) -> None:
         """Add the counts of the last step to the status, if its commit has taken place."""
         if self._pending is not None and self._pending[0] == self._offsets:
@@ -193,7 +204,7 @@ class SinkRunner(DatabaseRunner):
                 if self.until is not None:
                     ends = self._goal = self._goal or ends
                 unread = {at: (first, end) for at, end in ends.items() if (first := self._offsets.get(at, 0)) < end}
-                self.report(lag=sum(end - first for first, end in unread.values()))
+                self._report_lag(ends)
                 if unread:
                     if (found := self._describe(db)) != target:
                         target = self._same_table(target, found)

@@ -58,6 +58,12 @@ class CaptureSpec:
     name: str
     url: str = field(repr=False)
     tables: dict[str, list[str] | None]
+    publication: str | None
+
+    @property
+    def publication_name(self) -> str:
+        """The publication that it streams: the given one, or else its own."""
+        return self.publication or self.name
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
@@ -67,5 +73,6 @@ class CaptureSpec:
                 "its name is that of a replication slot, so it must have 1 to 63 of the characters a-z, 0-9 and _",
             ),
             (not self.tables, "tables must name at least one table"),
+            (self.publication == "", "publication must be the name of a publication, or None"),
         ]
         _refuse(f"capture {self.name!r}", problems)

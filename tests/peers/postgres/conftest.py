@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 import strandline as sl
+from support.captures import Case
 from support.postgres import Database, Postgres
 
 
@@ -17,3 +18,18 @@ def cluster() -> Iterator[sl.Cluster]:
 @pytest.fixture
 def db(postgres: Postgres) -> Database:
     return postgres.database()
+
+
+@pytest.fixture
+def case(cluster: sl.Cluster, db: Database) -> Iterator[Case]:
+    case = Case(cluster, db)
+    yield case
+    case.capture().reset()
+
+
+@pytest.fixture
+def small(case: Case) -> Case:
+    """A capture that has read a table of two rows."""
+    case.db.table("t", "id int PRIMARY KEY, v int")
+    assert case.after("INSERT INTO t VALUES (1, 1), (2, 2)") == "rr"
+    return case

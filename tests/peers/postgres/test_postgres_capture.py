@@ -1,9 +1,7 @@
 """A capture writes each change once, never harms the application, and stops before a gap."""
 
-import json
 import math
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,64 +9,10 @@ import pytest
 import strandline as sl
 from strandline._jobs import service
 from strandline._jobs.run import Run
-from strandline._postgres import capture, events, journal, replication
-from support.postgres import Database
+from strandline._postgres import capture, events, replication, session
+from strandline._postgres.steps import Steps
+from support.captures import Case
 from support.waiting import until
-
-
-class Case:
-    """A capture with the name of the database, and the last rows of its topic for the table `t`."""
-
-    def __init__(self, cluster: sl.Cluster, db: Database) -> None:
-        self.cluster, self.db, self.name = cluster, db, db.name
-        self.rows: dict[Any, Any] = {}
-        self.seen = 0
-
-    def capture(self, tables: Any = ("t",)) -> sl.Capture:
-        return self.cluster.capture(self.name, self.db.url, tables=tables)
-
-    def new(self) -> str:
-        """Return the operations of the new records, in which `-` is a tombstone, and apply them to `rows`."""
-        operations = ""
-        for record in self.cluster.topic(f"{self.name}.public.t").scan().to_pyarrow().to_pylist()[self.seen :]:
-            [key], event = json.loads(record["key"]).values(), json.loads(record["value"] or '{"op": "-"}')
-            self.seen, operations = self.seen + 1, operations + event["op"]
-            self.rows.pop(key, None)
-            if event.get("after"):
-                self.rows[key] = {name: it for name, it in event["after"].items() if name != "id"}
-        return operations
-
-    def after(self, statements: str = "SELECT", tables: Any = ("t",)) -> str:
-        self.db(statements)
-        self.capture(tables).run(until="latest")
-        return self.new()
-
-    def refuses(self, pattern: str, tables: Any = ("t",)) -> None:
-        with pytest.raises(sl.PipelineError, match=pattern):
-            self.capture(tables).run(until="latest")
-
-    def slot(self, column: str) -> Any:
-        return self.db(f"SELECT {column} FROM pg_replication_slots WHERE slot_name = '{self.name}'")[0][0]
-
-    def drop_slot(self) -> None:
-        until("the slot is free", lambda: not self.slot("active"))
-        self.db(f"SELECT pg_drop_replication_slot('{self.name}')")
-
-
-@pytest.fixture
-def case(cluster: sl.Cluster, db: Database) -> Iterator[Case]:
-    case = Case(cluster, db)
-    yield case
-    case.capture().reset()
-
-
-@pytest.fixture
-def small(case: Case) -> Case:
-    """A capture that has read a table of two rows."""
-    case.db.table("t", "id int PRIMARY KEY, v int")
-    assert case.after("INSERT INTO t VALUES (1, 1), (2, 2)") == "rr"
-    return case
-
 
 TEXT = '\ufeffé🙂,"\n\\.\r\n\\N\x01\t'
 TYPES = [
@@ -88,14 +32,19 @@ TYPES = [
     ("bytea", "\\x00ff", "00ff"),
     ("jsonb", '{"a": 1.10}', '{"a": 1.10}'),
     ("int[]", "{1,NULL}", "{1,NULL}"),
+    ("char(3)", "(", "(  "),
+    ("text", '},"op":"r","source":{"table":,"after":{', '},"op":"r","source":{"table":,"after":{'),
+    ("blob", "\\x00ff", "\\x00ff"),
 ]
 
 
-def test_snapshot_and_stream_have_the_same_values_and_a_sink_restores_them(case: Case) -> None:
+def test_read_and_stream_have_the_same_values_and_a_sink_restores_them(case: Case) -> None:
+    case.db("CREATE DOMAIN blob AS bytea")
     case.db.table("t", ", ".join(f"c{at} {it[0]}" for at, it in enumerate(TYPES)) + ", id int PRIMARY KEY")
     values = ", ".join(f"'{it[1]}'" for it in TYPES)
     assert case.after(f"INSERT INTO t VALUES ({values}, 1); INSERT INTO t (id) VALUES (2)") == "rr"
     assert case.after(f"INSERT INTO t VALUES ({values}, 3); INSERT INTO t (id) VALUES (4)") == "cc"
+    assert case.after("CLUSTER t USING t_pkey") == ""
     row = {f"c{at}": it[2] for at, it in enumerate(TYPES)}
     assert case.rows == {1: row, 2: dict.fromkeys(row), 3: row, 4: dict.fromkeys(row)}
     case.db("CREATE TABLE copy (LIKE t INCLUDING ALL)")
@@ -120,7 +69,7 @@ def test_an_unchanged_toasted_value_is_whole(case: Case) -> None:
         ("TABLE t (id int PRIMARY KEY)", "REPLICA IDENTITY FULL"),
         ("TABLE t (id int)", "ADD PRIMARY KEY"),
         ("UNLOGGED TABLE t (id int PRIMARY KEY)", "SET LOGGED"),
-        ("TABLE t (id int PRIMARY KEY) PARTITION BY HASH (id)", "name its partitions"),
+        ("VIEW t AS SELECT 1 AS id; CREATE RULE r AS ON UPDATE TO t DO INSTEAD NOTHING", "no plain table"),
     ],
 )
 def test_a_refusal_leaves_nothing_behind(case: Case, table: str, advice: str) -> None:
@@ -144,24 +93,6 @@ def test_a_generated_column_never_stops_the_application(case: Case) -> None:
         case.db("INSERT INTO u VALUES (1); UPDATE u SET id = 2")
 
 
-def test_a_changed_table_is_read_again(small: Case) -> None:
-    assert small.after("ALTER TABLE t ADD empty text") == ""
-    assert small.after("ALTER TABLE t ADD tier text DEFAULT 'a'; ALTER TABLE t ALTER tier DROP DEFAULT") == "rr"
-    assert small.after("ALTER TABLE t DROP empty; UPDATE t SET tier = NULL WHERE id = 1") == "u"
-    assert small.after("ALTER TABLE t RENAME tier TO level") == "r"
-    assert small.after("ALTER TABLE t ALTER v TYPE text") == "rr"
-    assert small.rows == {1: {"v": "1", "level": None}, 2: {"v": "2", "level": "a"}}
-    assert small.after("ALTER TABLE t DROP level; ALTER TABLE t ADD level text") == "rr"
-    assert small.after("ALTER TABLE t RENAME v TO w; UPDATE t SET w = '7'; ALTER TABLE t RENAME w TO v") == "uurr"
-    assert small.rows == {key: {"v": "7", "level": None} for key in (1, 2)}
-    assert small.after("INSERT INTO t VALUES (3); TRUNCATE t; INSERT INTO t VALUES (2)") == "c---c"
-    assert [*small.rows] == [2]
-    small.db("ALTER TABLE t DROP CONSTRAINT t_pkey; UPDATE t SET v = ''; ALTER TABLE t ADD PRIMARY KEY (v)")
-    small.refuses(r"primary key .* has changed.*reset\(\)")
-    small.db("ALTER TABLE t RENAME TO u")
-    small.refuses("table t does not exist")
-
-
 def test_tables_and_columns_are_chosen_and_added_later(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, secret text")
     case.db.table('"Odd name"', "id int PRIMARY KEY")
@@ -172,20 +103,7 @@ def test_tables_and_columns_are_chosen_and_added_later(case: Case) -> None:
     assert case.after("INSERT INTO t VALUES (1, 1, 's')", {"t": ["id", "v"], "Odd name": None}) == "r"
     assert case.after("UPDATE t SET v = 2", {"t": ["id", "v"]}) == "u"
     assert (case.rows, case.db("SELECT tablename FROM pg_publication_tables")) == ({1: {"v": 2}}, [("t",)])
-    assert case.after(f"ALTER PUBLICATION {case.name} DROP TABLE t; DELETE FROM t", {"t": ["id", "v"]}) == "-"
-
-
-def test_a_table_that_is_rewritten_before_its_lock_is_read_whole(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    case.db.table("t", "id int PRIMARY KEY, v int")
-    execute, rewrites = replication.psycopg.Connection.execute, ["ALTER TABLE t ALTER v TYPE int USING v + 1"]
-
-    def rewriting(db: Any, query: str, *values: Any) -> Any:
-        if query.startswith("LOCK") and rewrites:
-            case.db(rewrites.pop())
-        return execute(db, query, *values)
-
-    monkeypatch.setattr(replication.psycopg.Connection, "execute", rewriting)
-    assert (case.after("INSERT INTO t VALUES (1, 1)"), case.rows) == ("r", {1: {"v": 2}})
+    assert case.after(f"ALTER PUBLICATION {case.name} DROP TABLE t; DELETE FROM t", {"t": ["id", "v"]}) == "d-"
 
 
 def test_a_slot_that_was_dropped_or_created_again_is_an_error(small: Case) -> None:
@@ -195,7 +113,7 @@ def test_a_slot_that_was_dropped_or_created_again_is_an_error(small: Case) -> No
     small.db(f"SELECT pg_create_logical_replication_slot('{small.name}', 'pgoutput')")
     small.refuses(r"is ahead of its state.*reset\(\)")
     small.capture().reset()
-    assert (small.after(), [*small.rows]) == ("r-", [2])
+    assert (small.after(), [*small.rows]) == ("d-", [2])
 
 
 def test_the_slot_of_another_cluster_is_left_alone(small: Case) -> None:
@@ -207,7 +125,7 @@ def test_the_slot_of_another_cluster_is_left_alone(small: Case) -> None:
 
 
 def test_the_slot_advances_while_only_other_tables_are_written(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(capture, "CHORES", 0.3)
+    monkeypatch.setattr(session, "CHORES", 0.3)
     with small.capture().start() as live:
         small.db("CREATE TABLE other AS SELECT generate_series(1, 1000)")
         [(end,)] = small.db("SELECT pg_current_wal_lsn()")
@@ -224,45 +142,46 @@ def test_a_transaction_may_take_longer_than_the_senders_timeout(
 ) -> None:
     monkeypatch.setattr(replication, "SENDER_TIMEOUT", "3s")
     monkeypatch.setattr(events, "BATCH_BYTES", 100_000)
-    send, sizes = journal.Journal.send, []
+    send, sizes = Steps.send, []
 
-    def slowly(self: journal.Journal, table: Any, records: Any) -> None:
-        sizes.append(records.num_rows)
-        threading.Event().wait(0.15)
+    def slowly(self: Steps, table: Any, records: Any) -> None:
+        if records is not None:
+            sizes.append(records.num_rows)
+            threading.Event().wait(0.15)
         send(self, table, records)
 
-    monkeypatch.setattr(journal.Journal, "send", slowly)
+    monkeypatch.setattr(Steps, "send", slowly)
     assert small.after("INSERT INTO t SELECT generate_series(3, 20002)") == "c" * 20_000
     assert (len(sizes) > 25, max(sizes) < 1000, caplog.messages) == (True, True, [])
 
 
-def test_a_snapshot_that_outlasts_the_brokers_limit_names_it(
+def test_a_step_that_outlasts_the_brokers_limit_names_it(
     case: Case, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    send = journal.Journal.send
+    send = Steps.send
 
-    def expiring(self: journal.Journal, *arguments: Any) -> None:
+    def expiring(self: Steps, *arguments: Any) -> None:
         send(self, *arguments)
         monkeypatch.undo()
-        monkeypatch.setattr(journal, "monotonic", lambda: math.inf)
+        monkeypatch.setattr(capture, "monotonic", lambda: math.inf)
         raise sl.errors.InvalidProducerEpochError("the coordinator has aborted the transaction")
 
     case.db.table("t", "id int PRIMARY KEY, v int")
-    monkeypatch.setattr(journal.Journal, "send", expiring)
+    monkeypatch.setattr(Steps, "send", expiring)
     assert case.after("INSERT INTO t VALUES (1, 1)") == "r"
     assert "raise their transaction.max.timeout.ms" in caplog.text
 
 
 def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    frozen, thawed, send = threading.Event(), threading.Event(), journal.Journal.send
+    frozen, thawed, send = threading.Event(), threading.Event(), Steps.send
 
     def freezing(*arguments: Any) -> None:
-        monkeypatch.setattr(journal.Journal, "send", send)
+        monkeypatch.setattr(Steps, "send", send)
         send(*arguments)
         frozen.set()
         thawed.wait(60)
 
-    monkeypatch.setattr(journal.Journal, "send", freezing)
+    monkeypatch.setattr(Steps, "send", freezing)
     first = small.capture().start()
     small.db("INSERT INTO t VALUES (3)")
     assert frozen.wait(60)

@@ -1,0 +1,96 @@
+"""A capture of one test, and the rule that its events add up."""
+
+import json
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline._postgres.state import FORMAT, SavedTable
+from support.postgres import Database
+from support.waiting import until
+
+
+def without_nulls(row: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Return a row in which a null equals a missing field."""
+    return row and {name: value for name, value in row.items() if value is not None}
+
+
+class Replay:
+    """Adds up the events of a topic. Each must continue the event before it."""
+
+    def __init__(self, topic: sl.Topic) -> None:
+        self.topic = topic
+        self.offset = 0
+        # The last `after` of each key.
+        self.rows: dict[bytes, dict[str, Any]] = {}
+        # The same by the texts of the key's values, as in a sink, for which 5 and "5" are one key.
+        self.copy: dict[tuple[str, ...], dict[str, Any]] = {}
+        self._records: list[dict[str, Any]] = []
+
+    def advance(self, end: int | None = None) -> list[dict[str, Any]]:
+        """Apply the records before an offset, or all of them, and return their events. A tombstone's `op` is `-`."""
+        if end is None or end > self.offset:
+            scan = self.topic.scan({0: self.offset}, columns=["offset", "key", "value"])
+            self._records += scan.to_pyarrow().to_pylist()
+            self.offset = scan.ranges[0][1]
+        count = sum(end is None or record["offset"] < end for record in self._records)
+        records, self._records = self._records[:count], self._records[count:]
+        return [self._apply(record["key"], record["value"]) for record in records]
+
+    def _apply(self, key: bytes, value: bytes | None) -> dict[str, Any]:
+        event: dict[str, Any] = json.loads(value or '{"op": "-", "before": null, "after": null}')
+        last = self.rows.pop(key, None)
+        assert without_nulls(event["before"]) == without_nulls(last), f"{event} does not continue {last} of {key!r}"
+        assert (event["op"] in "ud") == (last is not None), f"{event} does not fit {last} of {key!r}"
+        texts = tuple(map(str, json.loads(key).values()))
+        self.copy.pop(texts, None)
+        if event["after"]:
+            self.rows[key] = self.copy[texts] = event["after"]
+        return event
+
+
+class Case:
+    """A capture with the name of the database, and the last rows of its topic for the table `t`."""
+
+    def __init__(self, cluster: sl.Cluster, db: Database) -> None:
+        self.cluster = cluster
+        self.db = db
+        self.name = db.name
+        self.topic = f"{db.name}.public.t"
+        self.replay = Replay(cluster.topic(self.topic))
+        self.url = db.url
+        self.publication: str | None = None
+
+    @property
+    def rows(self) -> dict[Any, Any]:
+        """The other columns of each row, by its `id`."""
+        return {row["id"]: {name: it for name, it in row.items() if name != "id"} for row in self.replay.copy.values()}
+
+    def capture(self, tables: Any = ("t",)) -> sl.Capture:
+        return self.cluster.capture(self.name, self.url, tables=tables, publication=self.publication)
+
+    def new(self) -> str:
+        """Return the operations of the new records, in which `-` is a tombstone, and apply them to `rows`."""
+        return "".join(event["op"] for event in self.replay.advance())
+
+    def after(self, statements: str = "SELECT", tables: Any = ("t",)) -> str:
+        self.db(statements)
+        self.capture(tables).run(until="latest")
+        return self.new()
+
+    def refuses(self, pattern: str, tables: Any = ("t",)) -> None:
+        with pytest.raises(sl.PipelineError, match=pattern):
+            self.capture(tables).run(until="latest")
+
+    def saved(self, table: str = "t") -> SavedTable:
+        state = FORMAT.last(self.capture()._new_runner(None).job, self.cluster)
+        assert state is not None
+        return state["tables"][f"public.{table}"]
+
+    def slot(self, column: str) -> Any:
+        return self.db(f"SELECT {column} FROM pg_replication_slots WHERE slot_name = '{self.name}'")[0][0]
+
+    def drop_slot(self) -> None:
+        until("the slot is free", lambda: not self.slot("active"))
+        self.db(f"SELECT pg_drop_replication_slot('{self.name}')")
