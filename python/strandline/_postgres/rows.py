@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline._jobs.topics import OF_RECORDS
 from strandline._postgres.database import quoted
-from strandline._postgres.target import BYTEA, TIMESTAMP, TIMESTAMPTZ
+from strandline._postgres.state import BYTEA, TIMESTAMP, TIMESTAMPTZ
 from strandline._scans import formats
 from strandline.errors import PipelineError
 
@@ -57,6 +57,14 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
     return spec
 
 
+def chosen_fields(spec: SinkSpec) -> list[str]:
+    """Return the fields of the value that `columns` names, without the columns that a scan adds."""
+    fields = [it.removeprefix("value.") for it in (spec.columns or {}).values() if it not in OF_RECORDS]
+    if spec.value_format == "debezium":
+        return [it for it in fields if it.removeprefix("debezium.") not in _OF_CHANGES]
+    return fields
+
+
 class Reader:
     """Reads rows for a table.
 
@@ -77,6 +85,9 @@ class Reader:
             name: it if it in OF_RECORDS else f"value.{it.removeprefix('value.')}" for name, it in given.items()
         }
         self.is_change = spec.value_format == "debezium"
+        # After `read`: the fields that no column gets, and those of `columns` for which no row has a value.
+        self.left_out: list[str] = []
+        self.empty_fields: set[str] = set()
 
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
         """Return the rows at these offsets or at the first of them, the number of records, and the next offsets."""
@@ -92,12 +103,16 @@ class Reader:
             if not {*shadowed} - {*declared}:
                 break
             declared += shadowed
-        if left_out and self.spec.columns is None:
-            raise self._lacks_columns([it.removeprefix("after.") if self.is_change else it for it in left_out])
+        self.left_out = [it.removeprefix("after.") if self.is_change else it for it in left_out]
         if not batches:
             return pa.table({}), 0, ends
         rows = pa.Table.from_batches(batches)
         count = rows.num_rows
+        chosen = chosen_fields(self.spec)
+        for at, column in enumerate(self.target.written):
+            field = self.sources[column.name].removeprefix("value.")
+            if field in chosen and rows[f"c{at}"].null_count == count:
+                self.empty_fields.add(field)
         rows = rows if self.spec.key else rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(1, rows.num_rows))
         return rows.append_column("turn", turns), count, ends
@@ -189,7 +204,8 @@ class Reader:
                 return {name: _text(fields[field]) for name, field in names.items()}
         return {self.spec.key[0]: _text(key)} if len(self.spec.key) == 1 else {}
 
-    def _lacks_columns(self, fields: list[str]) -> PipelineError:
+    def lacks_columns(self, fields: list[str]) -> PipelineError:
+        """Return the error for fields that have no column."""
         spec, added = self.spec, ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
         advice = (
             f"run ALTER TABLE {quoted(self.target.schema, self.target.name)} {added}, or choose fields with columns="

@@ -23,8 +23,10 @@ from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import Lineage, lineage_of, lineage_of_topic, topic_id
 from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
 from strandline._postgres import target as targets
+from strandline._postgres.cautions import cautions, check_permissions
 from strandline._postgres.database import DatabaseRunner, end_other_backends, one, quoted, reason, table_name
-from strandline._postgres.rows import Reader, with_formats
+from strandline._postgres.rows import Reader, chosen_fields, with_formats
+from strandline._postgres.upstream import upstream_of
 from strandline.errors import JobError, PipelineError
 from strandline.types import TopicPartition
 
@@ -37,18 +39,34 @@ if TYPE_CHECKING:
     from strandline._postgres.database import Connection
     from strandline._postgres.specs import SinkSpec
     from strandline._postgres.target import Target
+    from strandline._postgres.upstream import Upstream
     from strandline.scan import Scan
 
 # The pause of a sink that has caught up, and the time after which an idle one looks at its state, in seconds.
 POLL, CHORES = 0.1, 5.0
 # `unread_since` is a time, in seconds since 1970, at which the topic had no record after the offsets.
+# `run` is the owner's id, `@`, and the place where it has found the state, by which a later run sees a restore.
 _TABLES = {
     "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
     "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
     "strandline_rejected": 'name text, topic text, partition integer, "offset" bigint, reason text, value bytea',
 }
+_PLACE = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE datname = current_database()"
+# Whether a table was created before a row of the state was written, as in a restore. No ALTER changes a system column.
+_IS_OLDER = """
+SELECT age(a.xmin) >= age(s.xmin) FROM pg_attribute a, {state} s
+WHERE attrelid = $1::oid AND attname = 'ctid' AND s.name = $2"""
+_OUT_OF_ORDER = " (sinks do not write rows in the order that a foreign key needs)"
 # A partition, an offset, and why the record there does not fit.
 Rejection = tuple[int, int, str]
+
+
+def _why(error: psycopg.Error, target: Target, row: pa.Table) -> str:
+    why = reason(error)
+    for at, column in enumerate(target.written):
+        if column.is_array and (row[f"c{at}"][0].as_py() or "").startswith("["):
+            why += f" (a JSON list does not fit an array: make column {column.name} jsonb)"
+    return why + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else why
 
 
 class SinkRunner(DatabaseRunner):
@@ -64,6 +82,7 @@ class SinkRunner(DatabaseRunner):
         self._offsets: dict[int, int] = {}
         self._lineage = Lineage(("",))
         self._unread_since = 0.0
+        self._run = self.id
         # The offsets at which a run with `until` ends.
         self._goal: dict[int, int] | None = None
         # The offsets and counts of a step whose commit has got no answer yet.
@@ -75,7 +94,7 @@ class SinkRunner(DatabaseRunner):
         """Check the table, and wait for the topic."""
         is_missing = not exists(self.client, self.spec.topic)
         with self.connect() as db:
-            self._describe(db)
+            check_permissions(db, self.spec, self._describe(db))
         if is_missing and self.until is None:
             # All records of a topic that is created later are new.
             self._start = "earliest" if isinstance(self._start, str) and self._start == "latest" else self._start
@@ -86,6 +105,8 @@ class SinkRunner(DatabaseRunner):
         if (target := targets.describe(db, spec)) is not None:
             return target
         names = [*(spec.columns or ())]
+        if not names and (upstream := self._upstream()) is not None:
+            names = upstream.columns
         if not names:
             with suppress(errors.KafkaError, ValueError):
                 scanned = self.topic.scan(value_format=spec.value_format).columns
@@ -95,6 +116,9 @@ class SinkRunner(DatabaseRunner):
         parts += [f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})"] * bool(spec.key)
         statement = f"CREATE TABLE {table_name(spec.table)} ({', '.join(parts)})"
         raise PipelineError(f"table {spec.table} of {self.title} does not exist: complete and run {statement}")
+
+    def _upstream(self) -> Upstream | None:
+        return upstream_of(self.client, self.spec.topic, self.pause) if self.spec.value_format == "debezium" else None
 
     def _needs_reset(self, problem: str) -> JobError:
         return self.needs_reset(problem, "it begins at its start=, and the rows of the table stay")
@@ -126,12 +150,13 @@ class SinkRunner(DatabaseRunner):
             db.execute("SET LOCAL lock_timeout = '5s'")
             columns = "run, topic, topic_id, table_oid, offsets, unread_since"
             row = db.execute(f"SELECT {columns} FROM {state} WHERE name = $1 FOR UPDATE", [self.name]).fetchone()
-            self.check_owner(row[0] if row else None)
+            self.check_owner(row[0].partition("@")[0] if row else None)
+            self._run = f"{self.id}@{one(db, _PLACE, state)}"
             if row is None:
                 scan = self.topic.scan(self._start, columns=["offset"])
                 firsts = {partition: first for partition, (first, _) in scan.ranges.items()}
                 saved_id = lineage_of(self.client, scan).saved_id
-                values = [self.name, self.id, self.spec.topic, saved_id, target.oid, json.dumps(firsts)]
+                values = [self.name, self._run, self.spec.topic, saved_id, target.oid, json.dumps(firsts)]
                 insert = f"INSERT INTO {state} (name, {columns}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
                 query = f"{insert} ON CONFLICT DO NOTHING RETURNING {columns}"
                 if (row := db.execute(query, [*values, time.time()]).fetchone()) is None:
@@ -140,18 +165,28 @@ class SinkRunner(DatabaseRunner):
             if topic != self.spec.topic:
                 raise self._needs_reset(f"its topic was {topic} and not {self.spec.topic}")
             if oid != target.oid:
-                raise self._needs_reset(f"table {self.spec.table} is not the one that it has written before")
+                self._check_restored(db, target, run)
             lineage = self._lineage = lineage_of_topic(self.client, topic)
             if not lineage.continues(saved_id):
                 raise self._needs_reset(f"topic {topic} was deleted and created again")
             if lineage.has_failed_over(saved_id):
                 self.warn_of_failover(topic)
             self._offsets = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}
-            if run != self.id or saved_id != lineage.saved_id:
-                query = f"UPDATE {state} SET run = $2, topic_id = $3, offsets = $4 WHERE name = $1"
-                db.execute(query, [self.name, self.id, lineage.saved_id, json.dumps(self._offsets)])
+            if (run, saved_id, oid) != (self._run, lineage.saved_id, target.oid):
+                query = f"UPDATE {state} SET run = $2, topic_id = $3, offsets = $4, table_oid = $5 WHERE name = $1"
+                db.execute(query, [self.name, self._run, lineage.saved_id, json.dumps(self._offsets), target.oid])
         self.note_id_saved()
         self._count_committed()
+
+    def _check_restored(self, db: Connection, target: Target, saved_run: str) -> None:
+        """Refuse a table with another id, unless it was restored together with the state."""
+        state = quoted(target.schema, "strandline_state")
+        has_moved = saved_run.partition("@")[2] not in ("", self._run.partition("@")[2])
+        if not has_moved or not one(db, _IS_OLDER.format(state=state), target.oid, self.name):
+            statement = f"UPDATE {state} SET table_oid = {target.oid} WHERE name = '{self.name}'"
+            problem = f"table {self.spec.table} is not the one that it has written before"
+            effect = f"it begins at its start=. If the table has the rows of the earlier one, run {statement} instead"
+            raise self.needs_reset(problem, effect)
 
     def saved_status(self) -> PipelineStatus:
         """Return the lag of the offsets that the database has."""
@@ -191,6 +226,9 @@ class SinkRunner(DatabaseRunner):
             self._claim(db, target)
             targets.create_stage(db, target)
             self._ends()
+            for sentence in cautions(db, self.spec, target):
+                self.log_once(sentence, sentence)
+            self._check_chosen()
             self.note_begun()
             self._show_offsets()
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
@@ -215,7 +253,7 @@ class SinkRunner(DatabaseRunner):
                     return
                 elif monotonic() > checked_at + CHORES:
                     state = quoted(target.schema, "strandline_state")
-                    if one(db, f"SELECT run FROM {state} WHERE name = $1", self.name) != self.id:
+                    if one(db, f"SELECT run FROM {state} WHERE name = $1", self.name) != self._run:
                         raise self.replaced()
                     checked_at = monotonic()
                 has_caught_up = all(self._offsets.get(partition, 0) >= end for partition, end in ends.items())
@@ -259,13 +297,15 @@ class SinkRunner(DatabaseRunner):
             at: (first, min(end, first + share)) for at, (first, end) in [*unread.items()][: self.spec.batch_rows]
         }
         self.spec = with_formats(self.spec, partial(self._scan, ranges))
-        rows, count, ends = Reader(self.spec, target, self._scan).read(ranges)
+        reader = Reader(self.spec, target, self._scan)
+        rows, count, ends = reader.read(ranges)
+        self._check_fields(reader)
         offsets = self._offsets | ends
         is_reached = all(offsets.get(partition, 0) >= end for partition, end in milestone[1].items())
         with db.transaction():
             state, since = quoted(target.schema, "strandline_state"), milestone[0] if is_reached else self._unread_since
             query = f"UPDATE {state} SET offsets = $3, unread_since = $4 WHERE name = $1 AND run = $2"
-            if not db.execute(query, [self.name, self.id, json.dumps(offsets), since]).rowcount:
+            if not db.execute(query, [self.name, self._run, json.dumps(offsets), since]).rowcount:
                 raise self.replaced()
             # A deferred constraint would fail at the commit, where no row can be named.
             db.execute("SET CONSTRAINTS ALL IMMEDIATE")
@@ -281,6 +321,39 @@ class SinkRunner(DatabaseRunner):
             self.newest = pa.table(newest.columns[: len(target.written)], [it.name for it in target.written])
         self._show_offsets()
 
+    def _check_chosen(self) -> bool:
+        """Stop if `columns` has a field that the captured table lacks. Return whether the topic is a capture's."""
+        if self.spec.columns is None or (upstream := self._upstream()) is None:
+            return False
+        if missing := [it for it in chosen_fields(self.spec) if it not in upstream.columns]:
+            problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
+            advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
+            raise PipelineError(f"{self.title} has stopped, because {problem}: {advice}")
+        return True
+
+    def _check_fields(self, reader: Reader) -> None:
+        """Stop before a step that would lose a field, or write nulls for a column that is gone."""
+        if self.spec.columns is None:
+            if lacking := self._without_dropped(reader.left_out):
+                raise reader.lacks_columns(lacking)
+        elif not self._check_chosen() and reader.left_out:
+            # Any other topic may have a field that is only rare.
+            for field in sorted(reader.empty_fields):
+                others = ", ".join(reader.left_out[:10])
+                sentence = f"has found no value for the field {field!r} of columns=, but the records have {others}"
+                self.log_once(f"field {field}", f"{sentence}. It writes null, so check the name")
+
+    def _without_dropped(self, fields: list[str]) -> list[str]:
+        """Return the fields that a copy needs. A later event replaces each row with a column that was dropped."""
+        while fields and self.spec.key and (upstream := self._upstream()) is not None:
+            if (needed := [it for it in fields if it in upstream.columns]) or not upstream.reading:
+                self.report(waits_for=None)
+                return needed
+            if self.until is not None:
+                break
+            self.wait_for(f"the capture to read table {upstream.title}")
+        return fields
+
     def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
         """Write the rows that fit, and return the others. Without ``errors="reject"`` the first of those stops it."""
         is_bad, stops = rows["reason"].is_valid(), self.spec.errors == "raise"
@@ -293,6 +366,8 @@ class SinkRunner(DatabaseRunner):
                 if stops:
                     record = f"the record at offset {offset} of {self.spec.topic}-{partition}"
                     advice = 'Change the table, or let errors="reject" put such records into strandline_rejected'
+                    if why.endswith(_OUT_OF_ORDER):
+                        advice = "Drop the foreign key, or write the row that it needs"
                     raise PipelineError(
                         f"{self.title} cannot write {record} to table {self.spec.table}: {why}. {advice}"
                     )
@@ -301,28 +376,33 @@ class SinkRunner(DatabaseRunner):
             self._reject(db, target, rejected)
         return rejected
 
-    def _misfits(self, db: Connection, target: Target, rows: pa.Table, is_part: bool = False) -> Iterator[Rejection]:
-        """Write rows in their order. Halve them until each that does not fit is alone, and yield those."""
-        self.pause(0)
-        try:
-            if rows.num_rows:
-                with db.transaction():
-                    targets.write(db, target, rows)
-                    if is_part:
-                        targets.clear_stage(db, target)
-            return
-        except psycopg.Error as error:
-            if not (error.sqlstate or "").startswith(("22", "23")):
-                raise
-            why = reason(error)
-        if rows.num_rows > 1:
-            yield from self._misfits(db, target, rows[: rows.num_rows // 2], True)
-            yield from self._misfits(db, target, rows[rows.num_rows // 2 :], True)
-            return
-        for at, column in enumerate(target.written):
-            if column.is_array and (rows[f"c{at}"][0].as_py() or "").startswith("["):
-                why += f" (a JSON list does not fit an array: make column {column.name} jsonb)"
-        yield rows["partition"][0].as_py(), rows["offset"][0].as_py(), why
+    def _misfits(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
+        """Write rows in their order. Halve a part that fails until a row that does not fit is alone, and yield that."""
+        first = 0
+        size = rows.num_rows
+        # The end of the last part that has failed, and the place after the last row that did not fit.
+        suspect_end = after_misfit = 0
+        # The rows in the temporary table, where also those of a failed part slow down each later one.
+        staged = 0
+        while first < rows.num_rows:
+            self.pause(0)
+            part = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
+            if staged > targets.STALE_ROWS:
+                targets.truncate_stage(db, target)
+                staged = 0
+            staged += part.num_rows
+            error = targets.try_to_write(db, target, part, is_last=first + part.num_rows == rows.num_rows)
+            if error is None:
+                first += part.num_rows
+                size *= 2
+            elif part.num_rows > 1:
+                suspect_end = first + part.num_rows
+            else:
+                yield part["partition"][0].as_py(), part["offset"][0].as_py(), _why(error, target, part)
+                first += 1
+                # The next misfit may well be as far away as this one was.
+                size = first - after_misfit
+                suspect_end = after_misfit = first
 
     def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
         table = quoted(target.schema, "strandline_rejected")

@@ -9,21 +9,23 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
+import psycopg
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
 from strandline._postgres.database import one, quoted, table_name
+from strandline._postgres.state import TIMESTAMP
 from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from strandline._postgres.database import Connection
     from strandline._postgres.specs import SinkSpec
 
-# The ids of types.
-BYTEA, TIMESTAMP, TIMESTAMPTZ = 17, 1114, 1184
 _STAGE = "pg_temp.strandline_stage"
 _COPIED_ROWS = 16_384
+# A TRUNCATE of the temporary table costs about as much as passing over so many dead rows for some writes.
+STALE_ROWS = 2000
 
 # A domain is resolved to its base type, because a delete leaves nulls in the other columns of the temporary table.
 _COLUMNS = """
@@ -104,8 +106,8 @@ def create_stage(db: Connection, target: Target) -> None:
         db.execute(f"CREATE TABLE {_STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
 
 
-def clear_stage(db: Connection, target: Target) -> None:
-    """Empty the temporary table for another `write` in the same transaction."""
+def truncate_stage(db: Connection, target: Target) -> None:
+    """Free the temporary table of the rows of earlier writes in the same transaction."""
     if target.is_staged:
         db.execute(f"TRUNCATE {_STAGE}")
 
@@ -120,24 +122,44 @@ def _copy(db: Connection, destination: str, rows: pa.Table) -> None:
             copy.write(memoryview(text.getvalue()))
 
 
-def write(db: Connection, target: Target, rows: pa.Table) -> None:
-    """Write rows that have the columns `c0`, `c1` and so on, `deleted` and `turn`, which is their order."""
+def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: bool) -> psycopg.Error | None:
+    """Write all rows or none under a savepoint, and return the error if one of them does not fit.
+
+    The rows have the columns `c0`, `c1` and so on, `deleted` and `turn`, which is their order. The search for a row
+    that does not fit makes many small writes, so each has as few messages as it can.
+    """
+    staged = [f"c{at}" for at in range(len(target.written))]
+    try:
+        db.execute("SAVEPOINT part")
+        statements = []
+        if target.is_staged:
+            _copy(db, _STAGE, rows.select([*staged, "deleted", "turn"]))
+            statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
+            statements += [] if is_last else [f"DELETE FROM {_STAGE}"]
+        else:
+            names = ", ".join(quoted(column.name) for column in target.written)
+            _copy(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
+        db.execute("; ".join([*statements, "RELEASE part"]))
+    except psycopg.Error as error:
+        if not (error.sqlstate or "").startswith(("22", "23")):
+            raise
+        db.execute("ROLLBACK TO part; RELEASE part")
+        return error
+    return None
+
+
+def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
+    """Return the statements that apply the rows of the temporary table."""
     table, names = quoted(target.schema, target.name), ", ".join(quoted(column.name) for column in target.written)
     staged = {column.name: f"c{at}" for at, column in enumerate(target.written)}
-    if not target.is_staged:
-        return _copy(db, f"{table} ({names})", rows.select([*staged.values()]))
-    _copy(db, _STAGE, rows.select([*staged.values(), "deleted", "turn"]))
     insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
-        db.execute(f"{insert} {_STAGE}")
-        return None
+        return [f"{insert} {_STAGE}"]
     keys = ", ".join(staged[name] for name in target.key)
     last = f"(SELECT DISTINCT ON ({keys}) * FROM {_STAGE} ORDER BY {keys}, turn DESC) s"
-    if pc.any(rows["deleted"]).as_py():
-        matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
-        db.execute(f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}")
+    matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
+    deletes = [f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}"] if has_deletes else []
     others = [quoted(it.name) for it in target.written if it.name not in target.key and not it.is_always_identity]
     action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in others) if others else "NOTHING"
     conflict = f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
-    db.execute(f"{insert} {last} WHERE NOT deleted ORDER BY turn {conflict}")
-    return None
+    return [*deletes, f"{insert} {last} WHERE NOT deleted ORDER BY turn {conflict}"]

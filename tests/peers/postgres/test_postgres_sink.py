@@ -213,15 +213,15 @@ def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypat
 def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
-    frozen, thawed, write = threading.Event(), threading.Event(), target.write
+    frozen, thawed, write = threading.Event(), threading.Event(), target.try_to_write
 
-    def freezing(*arguments: Any) -> None:
-        monkeypatch.setattr(target, "write", write)
-        write(*arguments)
+    def freezing(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(target, "try_to_write", write)
+        write(*arguments, **options)
         frozen.set()
         thawed.wait(60)
 
-    monkeypatch.setattr(target, "write", freezing)
+    monkeypatch.setattr(target, "try_to_write", freezing)
     first = case.sink().start()
     assert frozen.wait(60)
     with Run(case.sink()._new_runner(None)) as second:
@@ -258,6 +258,8 @@ def test_a_sink_that_waits_for_a_lock_can_be_stopped(case: Case, monkeypatch: py
         other.execute("LOCK t IN SHARE MODE")
         case.send({"id": 1})
         until("it waits", lambda: case.db("SELECT 1 FROM pg_locks WHERE NOT granted"))
+        case.send({"id": 2})
+        until("its lag is measured meanwhile", lambda: live.status().lag == 2)
         assert live.stop().written == 0
 
 
@@ -267,3 +269,110 @@ def test_a_first_connection_that_fails_is_an_error_without_the_password(case: Ca
     with pytest.raises(sl.PipelineError, match=r"authentication failed|malformed") as raised:
         case.cluster.sink("out", case.name, url, table="t").run()
     assert PASSWORD not in f"{raised.value} {raised.value.__cause__} {raised.value.__context__}"
+
+
+def test_a_sink_goes_on_after_a_dump_and_restore(case: Case) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send({"id": 1})
+    case.run()
+    case.send({"id": 2})
+    dumped = case.db
+    case.db = dumped.restored()
+    case.run()
+    assert case.rows() == [(1,), (2,)]
+    case.db = dumped.restored()
+    case.db("DROP TABLE t; CREATE TABLE t (id int)")
+    case.refuses("is not the one")
+
+
+def test_a_state_without_a_place_continues_and_names_the_statement_for_a_restore(case: Case) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send({"id": 1})
+    case.run()
+    # Earlier releases have only the id there.
+    case.db("UPDATE strandline_state SET run = split_part(run, '@', 1)")
+    restored = case.db.restored()
+    case.send({"id": 2})
+    assert case.run().written == 1
+    case.db = restored
+    with pytest.raises(sl.PipelineError) as raised:
+        case.run()
+    case.db(str(raised.value).partition(" run ")[2].removesuffix(" instead"))
+    case.run()
+    assert case.rows() == [(1,), (2,)]
+
+
+def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+    case.db("CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY, of int REFERENCES parent)")
+    case.cluster.create_topic(case.name)
+    case.run(key="id")
+    assert caplog.messages == []
+    case.cluster.sink(f"{case.name}-parents", case.name, case.db.url, table="parent").run(until="latest")
+    assert 'run ALTER TABLE t DROP CONSTRAINT "t_of_fkey"' in caplog.text
+    case.db("CREATE TABLE child () INHERITS (t)")
+    case.send({"id": 1, "of": 1})
+    case.refuses("Drop the foreign key", key="id")
+    assert "run ALTER TABLE child NO INHERIT" in caplog.text
+
+
+def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+    role = f"{case.name}_writer"
+    case.db.server.admin(f"CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'")
+    case.db("CREATE TABLE t (id int PRIMARY KEY)")
+    case.cluster.create_topic(case.name)
+    case.run()
+    url = case.db.url.replace("app:", f"{role}:")
+    other = case.cluster.sink(role, case.name, url, table="t", key="id", errors="reject")
+    with pytest.raises(sl.PipelineError, match=r"strandline_state.*strandline_rejected") as raised:
+        other.run(until="latest")
+    case.db(str(raised.value).partition(": run ")[2])
+    case.send({"id": 1}, {"id": "x"})
+    assert other.run(until="latest")[:3] == (2, 1, 1)
+    case.db(f"REVOKE INSERT ON strandline_rejected FROM {role}")
+    other.run(until="latest")
+    assert 'run GRANT INSERT ON "public"."strandline_rejected"' in caplog.text
+
+
+def test_a_misspelt_field_is_named(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+    case.db("CREATE TABLE t (id int, email text)")
+    case.send({"id": 1, "email": "a"})
+    case.run(columns={"id": "id", "email": "emial"})
+    assert "no value for the field 'emial' of columns=, but the records have email" in caplog.text
+
+
+def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> None:
+    case.db.table("source", "id int PRIMARY KEY, email text, old int")
+    capture = case.cluster.capture(case.name, case.db.url, tables=["source"])
+    for statement in ("INSERT INTO source VALUES (1, 'a', 1)", "ALTER TABLE source DROP old"):
+        case.db(statement)
+        capture.run(until="latest")
+    case.name += ".public.source"
+    copy: dict[str, Any] = {"key": "id", "value_format": "debezium"}
+    case.refuses(r'\("id" <type>, "email" <type>, PRIMARY', **copy)
+    case.db("CREATE TABLE t (id int PRIMARY KEY)")
+    case.refuses(r"lacks \(email\)", **copy)
+    case.db("ALTER TABLE t ADD email text")
+    case.refuses(r"lacks \(old\)", value_format="debezium")
+    case.run(**copy)
+    live = case.sink(columns=["id", "email"], **copy).start()
+    case.db("ALTER TABLE source RENAME email TO contact")
+    capture.run(until="latest")
+    with pytest.raises(sl.PipelineError, match="has no column 'email'"):
+        live.wait(60)
+    assert case.rows() == [(1, "a")]
+    capture.reset()
+
+
+def test_a_rejected_row_takes_few_writes(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    case.db("CREATE TABLE t (id int PRIMARY KEY, v int CHECK (v > 0))")
+    case.send(*({"id": it, "v": it % 16} for it in range(1, 641)))
+    write, sizes = target.try_to_write, []
+
+    def counted(db: Any, table: Any, part: pa.Table, **options: Any) -> Any:
+        sizes.append(part.num_rows)
+        return write(db, table, part, **options)
+
+    monkeypatch.setattr(target, "try_to_write", counted)
+    assert case.run(key="id", errors="reject")[:3] == (640, 600, 40)
+    assert case.db("SELECT count(*) FROM t") == [(600,)]
+    assert len(sizes) < 7 * 40
