@@ -237,7 +237,14 @@ impl ShareChange {
     pub fn advance(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
         let (epoch, known) = (self.group.assignment_epoch, &member.current);
-        let assigned = self.group.target.get(member_id).map(|target| Partitions::clone(target)).unwrap_or_default();
+        let mut assigned = self.group.target.get(member_id).map(|target| Partitions::clone(target)).unwrap_or_default();
+        if epoch != self.group.epoch {
+            // The next target waits for the assignment interval, but a topic that the member has left goes at once.
+            let names = member.subscriber.topics.iter();
+            let subscribed: Vec<_> =
+                names.filter_map(|name| self.group.topics.get(name)).map(|topic| topic.id).collect();
+            assigned.retain(|topic, _| subscribed.contains(topic));
+        }
         if known.epoch != epoch || known.assigned != assigned {
             let previous_epoch = if known.epoch == epoch { known.previous_epoch } else { known.epoch };
             let current = Current { epoch, previous_epoch, assigned };

@@ -66,6 +66,27 @@ fn the_first_heartbeat_brings_the_partitions() {
 }
 
 #[test]
+fn a_topic_that_a_member_leaves_goes_before_the_next_assignment() {
+    let (mut world, image) = (World::new(), image_of_size(2, 0));
+    let joining = world.send_share("a", 0, &image);
+    world.create_states();
+    let joined = world.shared(joining).unwrap();
+    let request = ShareHeartbeat {
+        group_id: "g".to_owned(),
+        member_id: "a".to_owned(),
+        epoch: joined.epoch,
+        topics: Some(["missing".to_owned()].into()),
+        ..ShareHeartbeat::default()
+    };
+    let token = world.token();
+    let step = world.shard.share_heartbeat(token.into(), request, &image, world.now);
+    world.take(step);
+    let changed = world.shared(token).unwrap();
+    assert_eq!(changed.epoch, joined.epoch, "the next assignment waits for its interval");
+    assert_eq!(count(&changed), Some(0));
+}
+
+#[test]
 fn a_heartbeat_does_not_wait_long_for_the_share_coordinator() {
     let (mut world, image) = (World::new(), image_of_size(1, 0));
     let a = world.send_share("a", 0, &image);
