@@ -23,6 +23,7 @@
 
 mod markers;
 mod rewrite;
+mod trim;
 
 use std::collections::HashMap;
 use std::io;

@@ -1,8 +1,8 @@
 //! Rolling, flushing and closing segments.
 //!
 //! A new segment begins when the active one would grow past `segment.bytes`, is older than `segment.ms` (in a compacted
-//! log also `max.compaction.lag.ms`), has a full index, or cannot express the next offset. The old segment gets its
-//! last time index entry. The producer state is saved as a snapshot at the offset where the new segment begins.
+//! log also `max.compaction.lag.ms`), has a full index, or cannot express the next offset. On a disk that is nearly full,
+//! it also begins when the active one exceeds `retention.bytes`. The old segment gets its last time index entry. The producer state is saved as a snapshot at the offset where the new segment begins.
 //!
 //! Crash: a roll syncs nothing. The recovery point moves only after a flush has synced batches, indexes, epochs and
 //! names up to it, in that order. Opening the log scans everything after the recovery point. To keep this part small,
@@ -16,11 +16,15 @@ use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
 use super::fs::handles::Handles;
-use super::fs::{Durability, FileSystem, replace_file};
+use super::fs::{Durability, FileSystem, Volume, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Active, Log};
 use super::segment::Segment;
 use super::{producer_history, producer_snapshot};
+
+const MIB: u64 = 1 << 20;
+/// A volume is nearly full if less than this part of it is free.
+const NEARLY_FULL: u64 = 5;
 
 /// The files that must be synced before the recovery point may move to `up_to`. It runs without access to the log.
 #[derive(Debug)]
@@ -166,8 +170,18 @@ impl Log {
         now: Timestamp,
     ) -> Result<bool, StorageError> {
         Ok(segment.size() + size > self.config.segment_bytes
+            || self.outgrows_retention(segment, size)
             || self.is_old(segment, newest, now)?
             || segment.index_len() + 12 * entries > self.config.segment_index_bytes)
+    }
+
+    /// Returns whether the active segment exceeds `retention.bytes` on a volume that is nearly full. Retention can remove it
+    /// only after that many bytes have followed, for which there must be room. The volume is asked once for each MiB.
+    fn outgrows_retention(&self, segment: &Segment, size: u64) -> bool {
+        let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
+        let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
+        let is_nearly_full = |volume: Volume| volume.usable < volume.total / NEARLY_FULL;
+        segment.size() >= limit && begins_next_mib && self.handles.fs().volume(&self.dir).is_ok_and(is_nearly_full)
     }
 
     /// Returns whether the active segment is old enough to roll. Its age is the time from its first batch's timestamp

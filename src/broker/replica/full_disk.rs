@@ -89,6 +89,28 @@ impl ReplicaManager {
         }
         self.enforce_retention(now);
         self.empty_trash(Timestamp::MAX);
+        for partition in self.all_open() {
+            self.trim(&partition, now);
+        }
+    }
+
+    /// Applies `retention.bytes` inside the first segment of a partition, while the disk is still full.
+    fn trim(&self, partition: &Partition, now: Timestamp) {
+        let Some((room, _)) = self.shared_state.disks.known.get().filter(|(room, _)| room.was_full()) else { return };
+        // Copies of segments may use the upper half of the reserve.
+        let usable = room.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
+        let high_watermark = partition.high_watermark();
+        match partition.with_log(|log| log.trim_to_retention(high_watermark, usable, now)) {
+            Ok(None) => {}
+            Ok(Some(removed)) => {
+                tracing::info!(partition = %partition.id(), "the disk is full: deleted the records beyond retention.bytes");
+                self.trash.put(removed, now);
+                self.empty_trash(Timestamp::MAX);
+                self.shared_state.note_log_start();
+                room.measure();
+            }
+            Err(error) => tracing::debug!(partition = %partition.id(), %error, "could not trim a segment"),
+        }
     }
 
     /// Unlinks all removed files if the disk is full.

@@ -198,6 +198,31 @@ def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
                 producer.send("small", "2").result()
 
 
+@pytest.mark.parametrize("is_limited_late", [False, True])
+@apart
+def test_a_limit_below_the_segment_size_keeps_a_small_disk_writable(tmp_path: Path, is_limited_late: bool) -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    disk = Disk(tmp_path / "data")
+    value = os.urandom(250_000)
+    # A full disk has room for a copy of only half of its reserve, which is 4 MiB.
+    limit = 1_000_000 if is_limited_late else 4_000_000
+    with disk.full(64 << 20), sl.Cluster(disk.at) as cluster:
+        topic = cluster.create_topic("readings", retention_bytes=-1 if is_limited_late else limit)
+        with cluster.producer(retries=0, enable_idempotence=False, linger_ms=0) as producer:
+
+            def is_written() -> bool:
+                try:
+                    producer.send(topic, value).result()
+                except sl.errors.KafkaStorageError:
+                    return False
+                return True
+
+            until("the disk is full", lambda: not all(is_written() for _ in range(50)))
+            cluster.admin().alter_configs(topic="readings", set={"retention.bytes": limit})
+            until("retention has freed it", lambda: topic.earliest_offsets() != [0] and is_written())
+        assert limit <= topic.scan().count() * (len(value) + 100) < 32 << 20
+
+
 @pytest.mark.peer
 def test_promtool_accepts_the_alert_rules_and_the_page_lists_them() -> None:
     promtool = shutil.which("promtool", path=f"{ROOT / '.venv/.prometheus/bin'}:{os.environ['PATH']}")

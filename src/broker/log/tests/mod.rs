@@ -10,6 +10,7 @@ mod found;
 mod model;
 mod read_only;
 mod transactions;
+mod trimming;
 mod windows;
 
 use std::cell::Cell;

@@ -1,0 +1,97 @@
+//! Applies `retention.bytes` inside a segment, for a disk that is full.
+//!
+//! Retention removes whole segments, so a limit below `segment.bytes` may free nothing. Trimming copies the batches that the
+//! limit keeps, and replaces the segment as a compaction does.
+//!
+//! Crash: as in a compaction. The log start offset may go back to its checkpoint, and the log then begins with a gap.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+
+use strandline_common::ids::{Offset, Timestamp};
+
+use super::Cleaned;
+use super::markers::Effects;
+use crate::error::StorageError;
+use crate::fs::{OpenMode, remove_if_there, with_suffix};
+use crate::log::Log;
+use crate::retention::RemovedSegments;
+use crate::segment::{BatchInfo, Segment};
+
+/// How many bytes are copied at once.
+const STEP: u64 = 1 << 20;
+
+impl Log {
+    /// Removes the batches of the first segment that exceed `retention.bytes`, if that frees at least as much as it copies, and
+    /// the copy takes at most `room` bytes. No batch that reaches `high_watermark` is removed.
+    ///
+    /// # Errors
+    /// File system errors, and those of [`Log::install`].
+    pub fn trim_to_retention(
+        &mut self,
+        high_watermark: Offset,
+        room: u64,
+        now: Timestamp,
+    ) -> Result<Option<RemovedSegments>, StorageError> {
+        // The cleaner writes the same files, and the segments of a tiered log must stay as they were uploaded.
+        let is_plain = self.config.delete && !self.config.compact && self.config.tiered.is_none();
+        let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.failed && !self.closed) else {
+            return Ok(None);
+        };
+        let (segment, excess) = (Arc::clone(&self.segments[0]), self.size().saturating_sub(limit));
+        let is_worth_it = |removed: u64| segment.size().saturating_sub(removed) <= removed.min(room);
+        if excess == 0 || !is_worth_it(excess) {
+            return Ok(None);
+        }
+        let kept = first_kept(&segment, excess).map_err(StorageError::io("reading", &segment.path()))?;
+        let Some(kept) = kept.filter(|kept| kept.base_offset <= high_watermark && is_worth_it(kept.position.into()))
+        else {
+            return Ok(None);
+        };
+        if self.segments.len() == 1 {
+            self.roll(now)?;
+        }
+        // The copy is synced, and must not outlast what the producer state and the epochs say about it.
+        self.flush(now)?;
+        let path = with_suffix(&segment.path(), ".cleaned");
+        let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {
+            // If the removal fails, the next opening of the log removes the file.
+            let _ = remove_if_there(self.handles.fs().as_ref(), &path);
+            StorageError::Io { what: "trimming into", path: path.clone(), source }
+        })?;
+        // Readers must get an error for the removed offsets, not a gap.
+        self.delete_records(kept.base_offset);
+        self.install(cleaned)
+    }
+
+    /// Writes the bytes of a segment from `start` on to `path`.
+    fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<Cleaned> {
+        let file = self.handles.fs().open(path, OpenMode::Fresh)?;
+        let mut at = start;
+        while at < segment.size() {
+            let end = segment.size().min(at + STEP);
+            file.write_at(at - start, &mut [IoSlice::new(&segment.slice(at, end)?)])?;
+            at = end;
+        }
+        file.sync()?;
+        let size = segment.size() - start;
+        let written = Segment::open_at(&self.handles, path.to_owned(), segment.base_offset(), size, self.shape());
+        let indexes = written.build_indexes()?;
+        Ok(Cleaned { old: vec![segment], path: path.to_owned(), size, indexes, effects: Effects::default() })
+    }
+}
+
+/// Returns the last batch of a segment that begins at or before the position `excess`.
+fn first_kept(segment: &Segment, excess: u64) -> io::Result<Option<BatchInfo>> {
+    let excess = u32::try_from(excess).unwrap_or(u32::MAX);
+    let mut kept = None;
+    segment.walk(segment.floor_position(excess)?, |batch| {
+        let is_before = batch.position <= excess;
+        if is_before {
+            kept = Some(batch);
+        }
+        is_before
+    })?;
+    Ok(kept)
+}
