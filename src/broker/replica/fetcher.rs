@@ -10,7 +10,7 @@
 //! The [`Leaders`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
 //! function call.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
@@ -120,6 +120,8 @@ struct FetcherState {
 struct Fetcher {
     changes: Mutex<Vec<Change>>,
     changed: Notify,
+    /// Since when its requests have had no response, on the clock for waits.
+    unanswered_since: Mutex<Option<Duration>>,
 }
 
 #[derive(Debug)]
@@ -165,6 +167,18 @@ impl Fetchers {
     /// Notifies all tasks that throttled partitions or limits have changed.
     pub(super) fn throttles_changed(&self) {
         self.state.lock().tasks.values().for_each(|fetcher| fetcher.send(Change::Throttles));
+    }
+
+    /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
+    pub(super) fn silences(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
+        let mut silences = BTreeMap::new();
+        for ((leader, _), fetcher) in &self.state.lock().tasks {
+            if let Some(since) = *fetcher.unanswered_since.lock() {
+                let longest: &mut Duration = silences.entry(*leader).or_default();
+                *longest = now.saturating_sub(since).max(*longest);
+            }
+        }
+        silences
     }
 
     /// Stops fetching a partition.
@@ -283,6 +297,7 @@ impl Task {
                 match self.plan.request(own, now) {
                     Some((number, request)) => {
                         let catches_up = self.plan.catches_up();
+                        self.fetcher.unanswered_since.lock().get_or_insert(now);
                         flying.push_back(Flight { number, catches_up, asking: link.fetch(request), answer: None });
                     }
                     None if flying.is_empty() => {
@@ -344,6 +359,9 @@ impl Task {
                 Change::Leave(key) => {
                     self.plan.leave(key);
                     self.partitions.remove(&key);
+                    if self.partitions.is_empty() {
+                        *self.fetcher.unanswered_since.lock() = None;
+                    }
                 }
                 Change::Follow(partition) => self.follow(partition).await,
                 Change::Throttles => {
@@ -387,6 +405,7 @@ impl Task {
         let now = self.rules.waits.monotonic();
         let response = match answer {
             Ok(response) => {
+                *self.fetcher.unanswered_since.lock() = None;
                 if self.lost.found(self.leader) {
                     tracing::info!(leader = self.leader, "fetching from a leader works again");
                 }

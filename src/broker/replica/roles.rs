@@ -186,6 +186,11 @@ impl ReplicaManager {
         self.fetchers.lost.is_lost(leader, now)
     }
 
+    /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
+    pub fn silences_of_leaders(&self, now: Duration) -> Vec<(NodeId, Duration)> {
+        Vec::from_iter(self.fetchers.silences(now))
+    }
+
     /// As [`ReplicaManager::start_fetchers`], with links to the leaders that need not be connections.
     pub(super) fn start_fetchers_over(&self, rules: FetcherRules) {
         self.fetchers.start(rules);

@@ -3,6 +3,7 @@
 //! It logs in with the `username` and `password` in the JAAS text of its own listener, or with the keytab there. All nodes
 //! usually have the same settings, so [`review`] finds most mistakes before another node is there.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
@@ -141,6 +142,39 @@ pub fn review_certificates(values: &Values, now: Timestamp) -> Result<Vec<String
         }
     }
     Ok(warnings)
+}
+
+/// Notices a new certificate that lacks the advertised host of its listener, although an earlier one had it. A certificate that
+/// never had it is fine, because its clients cannot be checking names.
+#[derive(Debug, Clone, Default)]
+pub struct NamedHosts {
+    /// The listeners whose certificate has had their host, each with that host.
+    known: BTreeSet<(String, String)>,
+}
+
+impl NamedHosts {
+    /// Reads the certificates of the listeners for clients, and returns a warning for each that has lost its host.
+    pub fn review(&mut self, values: &Values) -> Vec<String> {
+        let mut warnings = Vec::new();
+        // The start of a node checks its listeners.
+        for endpoint in listener::advertised(values).unwrap_or_default() {
+            let (name, host) = (&endpoint.name, &endpoint.host);
+            if !listener::protocol_of(values, name).is_ok_and(|protocol| protocol.has_tls()) {
+                continue;
+            }
+            let settings = TlsSettings::of(&SecurityKeys::of_listener(values, name));
+            let entry = (name.clone(), host.clone());
+            match settings.ok().and_then(|settings| settings.names_host(host)) {
+                Some(true) => drop(self.known.insert(entry)),
+                Some(false) if self.known.contains(&entry) => warnings.push(format!(
+                    "clients will refuse listener {name}, because its new certificate is not for the advertised host {host}: \
+                     add that to the subjectAltName of the certificate"
+                )),
+                _ => {}
+            }
+        }
+        warnings
+    }
 }
 
 /// The name of a listener, the key that chooses its mechanism with that mechanism, and its role.

@@ -332,7 +332,7 @@ impl ClientCertVerifier for ClientTrust {
 }
 
 /// Returns whether a certificate is for this host: by its alternative names, or by its common name if it has none.
-fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
+pub(super) fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
     let host = name.to_str();
     let fits = |pattern: &str| match pattern.strip_prefix("*.") {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),

@@ -163,10 +163,10 @@ def test_an_unusual_certificate_is_checked_like_any_other(made: Path, mutual: sl
             client.admin().list_topics()
 
 
-def certificate(folder: Path, name: str) -> Path:
+def certificate(folder: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1") -> Path:
     """Make a self-signed certificate, with its key in the same file."""
     key, path = folder / f"{name}.key", folder / f"{name}.pem"
-    subject = ["-subj", f"/CN={name}", "-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
+    subject = ["-subj", f"/CN={name}", "-addext", f"subjectAltName={hosts}"]
     kind = ["-newkey", "rsa:2048", "-nodes", "-days", "2"]
     command = ["openssl", "req", "-x509", *kind, *subject, "-keyout", str(key), "-out", str(path)]
     subprocess.run(command, check=True, capture_output=True)
@@ -185,6 +185,23 @@ def test_a_changed_certificate_is_used_without_a_restart(tmp_path: Path) -> None
         until(
             "it has the new certificate", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in second.read_text()
         )
+
+
+def test_a_new_certificate_without_the_advertised_host_is_a_warning(tmp_path: Path) -> None:
+    store = certificate(tmp_path, "store")
+    with sl.Cluster(
+        listeners="SSL://127.0.0.1:0", ssl_keystore_location=store, ssl_truststore_location=store
+    ) as cluster:
+
+        def warns() -> bool:
+            problem = cluster.metrics().to_polars().filter(name="strandline_node_problem", cause="certificate-unusable")
+            return bool(problem["value"].item())
+
+        assert not warns()
+        certificate(tmp_path, "other", "DNS:kafka.example").replace(store)
+        until("it warns", warns)
+        certificate(tmp_path, "third").replace(store)
+        until("the warning ends", lambda: not warns())
 
 
 def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
 use strandline_config::listener::{self, Role};
 use strandline_config::{Values, broker as key};
 use strandline_metadata::image::BrokerImage;
@@ -22,7 +23,7 @@ use strandline_metrics::table::Metric;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
 use strandline_security::listener::{ListenerSecurity, Presented};
-use strandline_security::nodes;
+use strandline_security::nodes::{self, NamedHosts};
 
 use crate::Broker;
 use crate::partitions::Partitions;
@@ -56,8 +57,9 @@ pub(crate) struct Health {
 #[derive(Debug, Clone, Default)]
 struct Certificates {
     presented: Vec<(Str, Presented)>,
-    /// Why other nodes may refuse them.
+    /// Why clients or other nodes may refuse them.
     refusals: Vec<String>,
+    hosts: NamedHosts,
 }
 
 impl Broker {
@@ -89,7 +91,7 @@ impl Health {
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
         let disk_hangs = node.disk_hangs.load(Ordering::Relaxed);
         let space = room.last_measured().filter(|_| !disk_hangs);
-        let Certificates { presented, refusals } = self.certificates.lock().clone();
+        let Certificates { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
             let first = presented.first_to_expire.as_ref()?;
             let (subject, left_ms) = (Str::from(&first.subject), first.until.saturating_sub(node.socket_clock.now()));
@@ -120,8 +122,25 @@ impl Health {
             disk_hangs,
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
             refused_certificate: refusals.into_iter().next(),
+            silent_leaders: self.silent_leaders(),
         };
         NodeHealth { problems: problems::of(&facts, &circumstances), ..facts }
+    }
+
+    /// Returns the leaders that have not answered this broker for longer than a session, and that the controller still hears.
+    fn silent_leaders(&self) -> Vec<(NodeId, i64)> {
+        let Partitions { node, metadata, replicas, .. } = &*self.partitions;
+        let values = node.values();
+        let patience_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
+        let mut silent = Vec::new();
+        for (leader, silence) in replicas.silences_of_leaders(node.socket_clock.monotonic()) {
+            if millis(silence) > patience_ms
+                && metadata.read(|image| image.broker(leader).is_some_and(BrokerImage::is_active))
+            {
+                silent.push((leader, millis(silence)));
+            }
+        }
+        silent
     }
 
     fn standing(&self, knows_leader: bool) -> Standing {
@@ -180,9 +199,11 @@ impl Health {
         let presented = listeners.into_iter().filter_map(|(name, it)| Some((name, it.tls.as_ref()?.presented()?)));
         let presented: Vec<(Str, Presented)> = presented.collect();
         if presented != self.certificates.lock().presented {
-            let refusals = nodes::review_certificates(&node.values(), node.socket_clock.now());
-            let refusals = refusals.unwrap_or_else(|error| vec![error.0]);
-            *self.certificates.lock() = Certificates { presented, refusals };
+            let of_nodes = nodes::review_certificates(&node.values(), node.socket_clock.now());
+            let mut refusals = of_nodes.unwrap_or_else(|error| vec![error.0]);
+            let mut hosts = self.certificates.lock().hosts.clone();
+            refusals.extend(hosts.review(&node.values()));
+            *self.certificates.lock() = Certificates { presented, refusals, hosts };
         }
     }
 }

@@ -21,6 +21,7 @@ pub(super) enum Cause {
     CertificateExpired,
     NotServing,
     VoterSilent,
+    LinkCut,
     TwoVoters,
     StrayFolders,
     CertificateExpires,
@@ -28,7 +29,7 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    pub(super) const ALL: [Cause; 11] = [
+    pub(super) const ALL: [Cause; 12] = [
         Cause::NoQuorum,
         Cause::MetadataBehind,
         Cause::DiskFull,
@@ -36,6 +37,7 @@ impl Cause {
         Cause::CertificateExpired,
         Cause::NotServing,
         Cause::VoterSilent,
+        Cause::LinkCut,
         Cause::TwoVoters,
         Cause::StrayFolders,
         Cause::CertificateExpires,
@@ -52,6 +54,7 @@ impl Cause {
             Cause::CertificateExpired => "certificate-expired",
             Cause::NotServing => "not-serving",
             Cause::VoterSilent => "voter-silent",
+            Cause::LinkCut => "link-cut",
             Cause::TwoVoters => "two-voters",
             Cause::StrayFolders => "stray-folders",
             Cause::CertificateExpires => "certificate-expires",
@@ -86,8 +89,10 @@ pub(super) struct Circumstances {
     pub(super) disk_hangs: bool,
     /// Why changed certificates could not be read,
     pub(super) unreadable_certificate: Option<String>,
-    /// and why other nodes may refuse those in use.
+    /// and why clients or other nodes may refuse those in use.
     pub(super) refused_certificate: Option<String>,
+    /// The active leaders that do not answer its fetches, each with the duration in milliseconds.
+    pub(super) silent_leaders: Vec<(NodeId, i64)>,
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
@@ -138,6 +143,14 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
                 all - silent.len()
             ))
         }
+        // With old metadata, a node cannot know whether the leaders are still active.
+        Cause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
+            let link = |(leader, silence_ms): &(NodeId, i64)| {
+                format!("broker {id} has had no answer from broker {leader} for {} s", silence_ms / 1000)
+            };
+            let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
+            format!("{}, although both are active: check the network between them", links.join(", and "))
+        }),
         Cause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
         }),

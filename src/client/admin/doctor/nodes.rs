@@ -16,6 +16,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
             "no-quorum" if outdated_for.is_some() => Code::NoController,
             "no-quorum" | "metadata-behind" => Code::NodeOutdated,
             "voter-silent" => Code::VoterSilent,
+            "link-cut" => Code::LinkCut,
             "two-voters" => Code::TwoVoters,
             "disk-full" => Code::DiskFull,
             "stray-folders" => Code::StrayFolders,

@@ -63,6 +63,7 @@ codes! {
     NoMetadata "no-metadata" "A broker accepts the connection and does not describe the cluster."
     NoController "no-controller" "The metadata quorum has no leader, or no majority of its voters."
     VoterSilent "voter-silent" "A voter of the metadata quorum does not replicate its log."
+    LinkCut "link-cut" "A broker gets no answer from another one, although both are active, so its replicas fall behind."
     TwoVoters "two-voters" "The metadata quorum has two voters, and so stops if either fails."
     NodeOutdated "node-outdated" "A node is cut off from the quorum or lags behind it, and gives its clients old metadata."
     NodeNotServing "node-not-serving" "A registered broker does not answer, is fenced, or has a disk that hangs."
