@@ -13,6 +13,7 @@ use strandline_admin::quorum::{Quorum, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::Scope;
+use strandline_metadata::topic_name::is_internal;
 use strandline_network::metadata::{PartitionView, TopicView};
 
 use super::Failure;
@@ -43,9 +44,10 @@ pub(super) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show the brokers, their health, the controller, and partitions without a leader, under-replicated, at or under their min ISR
+    /// Show the brokers, their health, the controller, and partitions without a leader, under-replicated, at or under their
+    /// min ISR; exits with 1 while full disks refuse writes
     Status {
-        /// First wait until all brokers are active and all replicas are in sync
+        /// First wait until all brokers are active and have room, and all replicas are in sync
         #[arg(long)]
         wait: bool,
     },
@@ -97,7 +99,10 @@ impl Cluster {
                 Action::Status { wait: false } => {
                     let health = admin.health().await?;
                     health::require_current(&health, &mut output, self.json)?;
-                    Status::of(&admin, health).await?.write(&mut output, self.json)?;
+                    let status = Status::of(&admin, health).await?;
+                    status.write(&mut output, self.json)?;
+                    output.flush()?;
+                    status.check_room()?;
                 }
                 Action::Status { wait: true } => Status::healthy(&admin).await?.write(&mut output, self.json)?,
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
@@ -163,6 +168,13 @@ impl Partition {
         self.min_isr.is_some_and(|min| self.view.isr.len() == min)
     }
 
+    /// Returns whether it refuses writes with `acks=all`, because these brokers have full disks.
+    fn lacks_room(&self, full: &[NodeId]) -> bool {
+        let with_room = self.view.isr.iter().filter(|id| !full.contains(id)).count();
+        let needed = self.min_isr.unwrap_or(1).min(self.view.isr.len());
+        !is_internal(&self.id.topic) && (with_room < needed || self.view.leader.is_some_and(|id| full.contains(&id)))
+    }
+
     /// Returns the problems as text; empty if there are none.
     fn troubles(&self) -> Vec<&'static str> {
         let troubles = [
@@ -209,7 +221,9 @@ impl Status {
             let outdated =
                 status.health.brokers.iter().filter(|one| one.facts().is_some_and(|facts| !facts.is_current));
             let outdated: Vec<NodeId> = outdated.map(|one| one.id).collect();
-            let fenced = status.brokers.iter().filter(|one| one.is_fenced || outdated.contains(&one.broker.id));
+            let full = status.full_brokers();
+            let is_unready = |id: &NodeId| outdated.contains(id) || full.contains(id);
+            let fenced = status.brokers.iter().filter(|one| one.is_fenced || is_unready(&one.broker.id));
             let mut awaited: Vec<String> = fenced.map(|one| format!("broker {}", one.broker.id)).collect();
             let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
             awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
@@ -222,6 +236,24 @@ impl Status {
             }
             admin.network().connector().clock.sleep(ASK_AGAIN).await;
         }
+    }
+
+    fn full_brokers(&self) -> Vec<NodeId> {
+        let problems = self.health.problems().into_iter();
+        problems.filter(|problem| problem.cause == "disk-full").map(|problem| problem.node).collect()
+    }
+
+    /// Fails if full disks make a partition refuse writes, or leave no broker for a new one.
+    fn check_room(&self) -> Result<(), Failure> {
+        let full = self.full_brokers();
+        let has_no_room =
+            !full.is_empty() && self.brokers.iter().all(|one| one.is_fenced || full.contains(&one.broker.id));
+        let refusing = match self.count(|partition| partition.lacks_room(&full)) {
+            _ if has_no_room => "all brokers".to_owned(),
+            0 => return Ok(()),
+            count => counted(count as u64, "partition", "partitions"),
+        };
+        Err(format!("writes to {refusing} are refused, because disks are full").into())
     }
 
     fn count(&self, is_so: impl Fn(&Partition) -> bool) -> usize {
@@ -256,7 +288,7 @@ impl Status {
                 "counts": counts.collect::<serde_json::Map<_, _>>(),
                 "brokers": named(&broker_columns, self.broker_rows()),
                 "quorum": named(&quorum_columns, self.quorum_rows()),
-                "troubles": named(&partition_columns, self.trouble_rows()),
+                "troubles": named(&partition_columns, self.partitions.iter().filter_map(trouble_row).collect()),
                 "health": named(&health::COLUMNS, health::rows(&self.health)),
                 "problems": health::problems(&self.health),
             });
@@ -316,15 +348,47 @@ impl Status {
         voters.chain(quorum.observers.iter().map(|one| row(one, "observer"))).collect()
     }
 
+    /// Returns a row for each partition with a problem. Of an internal topic, those with the same problems share one row.
     fn trouble_rows(&self) -> Vec<Vec<Value>> {
-        let troubled = self.partitions.iter().map(|one| (one, one.troubles())).filter(|(_, words)| !words.is_empty());
-        let row = |(one, words): (&Partition, Vec<&str>)| {
-            let (leader, replicas, isr) = (json!(one.view.leader), json!(one.view.replicas), json!(one.view.isr));
-            let (topic, partition) = (json!(one.id.topic), json!(one.id.partition));
-            vec![topic, partition, leader, replicas, isr, json!(one.min_isr), json!(words)]
-        };
-        troubled.map(row).collect()
+        let mut rows = Vec::new();
+        let mut internal: BTreeMap<(&str, Vec<&str>), Vec<&Partition>> = BTreeMap::new();
+        for partition in &self.partitions {
+            match is_internal(&partition.id.topic) {
+                true => internal.entry((&partition.id.topic, partition.troubles())).or_default().push(partition),
+                false => rows.extend(trouble_row(partition)),
+            }
+        }
+        for ((topic, troubles), partitions) in internal.into_iter().filter(|((_, troubles), _)| !troubles.is_empty()) {
+            match partitions[..] {
+                [only] => rows.extend(trouble_row(only)),
+                _ => {
+                    let (count, min_isr) = (format!("{} of them", partitions.len()), partitions[0].min_isr);
+                    let none = || Value::Null;
+                    rows.push(vec![
+                        json!(topic),
+                        json!(count),
+                        none(),
+                        none(),
+                        none(),
+                        json!(min_isr),
+                        json!(troubles),
+                    ]);
+                }
+            }
+        }
+        rows
     }
+}
+
+/// Returns the row of a partition, if it has a problem.
+fn trouble_row(partition: &Partition) -> Option<Vec<Value>> {
+    let (Partition { id, view, min_isr, .. }, troubles) = (partition, partition.troubles());
+    if troubles.is_empty() {
+        return None;
+    }
+    let mut row = vec![json!(id.topic), json!(id.partition), json!(view.leader), json!(view.replicas), json!(view.isr)];
+    row.extend([json!(min_isr), json!(troubles)]);
+    Some(row)
 }
 
 /// Returns rows as JSON objects.

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 Run = Callable[..., str]
@@ -51,6 +52,50 @@ def test_status_waits_for_a_cluster_that_does_not_listen_yet() -> None:
             assert "refused" in waiting.stderr.readline()
             cluster.brokers[0].start()
             assert waiting.wait(60) == 0
+
+
+def test_status_fails_while_full_disks_refuse_writes(three: sl.Cluster, run: Run) -> None:
+    def status() -> subprocess.CompletedProcess[str]:
+        command = [BINARY, "cluster", "status", "-b", three.bootstrap_servers]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    three.create_topic("full", replication_factor=3, min_insync_replicas=2)
+    three.disk(0).fill()
+    until("others take the records", lambda: "is full" in (done := status()).stdout and done.returncode == 0)
+    three.disk(1).fill()
+    until("it fails", lambda: "writes to 1 partition are refused" in status().stderr)
+    assert status().returncode == 1
+    for node in (0, 1):
+        three.disk(node).heal()
+    assert "is full" not in run("cluster", "status", "--wait")
+    three.admin().delete_topics(["full"])
+
+
+def test_a_cut_link_is_named_and_an_internal_topic_has_one_row() -> None:
+    timeouts = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 500, "replica_lag_time_max_ms": 2000}
+    with sl.Cluster(brokers=3, offsets_topic_num_partitions=12, **timeouts) as cluster:
+
+        def status(*options: str) -> str:
+            command = [BINARY, "cluster", "status", *options, "-b", cluster.bootstrap_servers]
+            return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
+
+        def cut_links() -> list[str]:
+            return [found.text for found in cluster.admin().doctor().findings if found.code == "link-cut"]
+
+        cluster.admin().committed_offsets("billing")
+        cluster.wait_healthy()
+        controller = json.loads(status("--json"))["controller"]
+        one, other = {0, 1, 2} - {controller}
+        cluster.network.partition({one}, {other})
+        until("both ends report it", lambda: len(cut_links()) == 2)
+        assert any(f"Broker {one} has had no answer from broker {other}" in text for text in cut_links())
+        cluster.network.heal()
+        until("the link works", lambda: not cut_links())
+
+        cluster.brokers[one].stop()
+        until("the replicas are out of sync", lambda: "12 of them" in status())
+        assert status().count("__consumer_offsets") == 1
+        assert len(json.loads(status("--json"))["troubles"]) == 12
 
 
 def test_a_cluster_shows_its_state(three: sl.Cluster, run: Run) -> None:
