@@ -1,5 +1,6 @@
 """Workers that are stopped by a signal or by `close` keep what is done, and use up no delivery."""
 
+import inspect
 import multiprocessing
 import multiprocessing.pool
 import signal
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._workers.control import CURRENT
+from strandline._workers.control import CURRENT, DEADLINE
 from support.soak import TIMES
 from support.waiting import until
 
@@ -178,3 +179,8 @@ def test_sigterm_ends_a_child_of_a_handler(cluster: sl.Cluster, topic: sl.Topic)
     queue = queue_of(cluster, topic, 1)
     queue.run(handle)
     assert codes == [-signal.SIGTERM]
+
+
+@pytest.mark.parametrize("kind", [sl.Consumer, sl.AsyncConsumer])
+def test_closing_a_consumer_takes_no_longer_than_a_stop(kind: type[sl.Consumer]) -> None:
+    assert inspect.signature(kind.close).parameters["timeout"].default <= DEADLINE

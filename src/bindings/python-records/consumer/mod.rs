@@ -340,9 +340,9 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// timeout : float, default 30.0
-        ///     The longest time that this may take, in seconds.
-        #[pyo3(signature = (timeout=30.0))]
+        /// timeout : float, default 25.0
+        ///     The longest time that this may take, in seconds. Supervisors kill a process after 30.
+        #[pyo3(signature = (timeout=25.0))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> Call {
             self.inner()?.closing(py, Ending::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }

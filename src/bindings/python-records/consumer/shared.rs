@@ -189,5 +189,5 @@ pub fn found_offset(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>
     Ok(listed.offset.into_pyobject(py)?.into_any().unbind())
 }
 
-/// How long a consumer that was dropped may take to commit and to leave its group.
-pub(crate) const CLOSE: Duration = Duration::from_secs(30);
+/// How long a consumer may take to commit and to leave its group: the deadline of a stop by SIGTERM.
+pub(crate) const CLOSE: Duration = Duration::from_secs(25);
