@@ -1,6 +1,7 @@
 """The broker of the option `strandline_listen`: it runs from before the first `conftest.py` to the end of the run.
 
-The first process of a run starts it. The workers of pytest-xdist find it by a variable that they inherit.
+The first process of a run starts it. The workers of pytest-xdist find it by a variable that they inherit. Under
+`strandline serve --` with the same port, all of them use the broker that is there.
 """
 
 from __future__ import annotations
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
 
 # The value of the option in the process that has started the broker.
 _STARTED = "STRANDLINE_PYTEST_LISTEN"
+# The address of the broker of `strandline serve --`.
+_SERVED = "STRANDLINE_SERVED"
+
+
+def _port(address: str) -> str:
+    return address.rpartition(":")[2]
 
 
 class Listening:
@@ -28,31 +35,45 @@ class Listening:
     def __init__(self, config: pytest.Config, address: str) -> None:
         """Start the broker, unless a parent process has done so."""
         self.spec = ClusterSpec().but(_options.pairs(config, "strandline_config"))
-        self.is_own = os.environ.get(_STARTED) != address
+        served = os.environ.get(_SERVED, "")
+        is_served = bool(served) and _port(served) == _port(address)
+        self.is_own = not is_served and os.environ.get(_STARTED) != address
         self._address = address
         self._closing = ExitStack()
         self._cluster: Any = None
         config.add_cleanup(self._closing.close)
+        if is_served and self.spec.config:
+            sentence = "strandline_config does not apply to the broker of `strandline serve`: give that --override"
+            config.issue_config_time_warning(pytest.PytestConfigWarning(sentence), stacklevel=2)
         if not self.is_own:
             # A test may change the variables.
-            self._address, self.registry = os.environ["KAFKA_BOOTSTRAP_SERVERS"], os.environ["SCHEMA_REGISTRY_URL"]
+            self._address = served if is_served else os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+            self._registry = os.environ.get("SCHEMA_REGISTRY_URL")
             return
         try:
             self._address = self.cluster().bootstrap_servers
         except (OSError, sl.KafkaError) as error:
             raise pytest.UsageError(f"strandline_listen is {address}, and no broker can start there: {error}") from None
-        self.registry = self.cluster().schema_registry_url
+        self._registry = self.cluster().schema_registry_url
         patch = self._closing.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(_STARTED, address)
         patch.setenv("KAFKA_BOOTSTRAP_SERVERS", self._address)
         patch.setenv("SCHEMA_REGISTRY_URL", self.registry)
+
+    @property
+    def registry(self) -> str:
+        """The URL of its schema registry."""
+        if self._registry is None:
+            option = "--override schema.registry.listener=http://127.0.0.1:8081"
+            raise pytest.UsageError(f"the broker of `strandline serve` has no schema registry: give it {option}")
+        return self._registry
 
     def running(self) -> Cluster | None:
         """Return the result of `cluster`, unless a test has closed it."""
         return cast("Cluster", self._cluster) if self._cluster is not None and _is_open(self._cluster) else None
 
     def cluster(self) -> Cluster:
-        """Return the cluster. In a worker it is a `Client`, which has the methods that the fixtures need."""
+        """Return the cluster. That of another process is a `Client`, which has the methods that the fixtures need."""
         if self.running() is None:
             self._cluster = self._closing.enter_context(self._start() if self.is_own else self._connect())
         return cast("Cluster", self._cluster)
@@ -65,4 +86,4 @@ class Listening:
         return sl.Cluster(listen=self._address, schema_registry=True, config=config)
 
     def _connect(self) -> Any:
-        return sl.connect(self._address, schema_registry=self.registry)
+        return sl.connect(self._address, schema_registry=self._registry)

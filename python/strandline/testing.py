@@ -31,7 +31,7 @@ from strandline._arguments import convert
 from strandline._clock import monotonic
 from strandline._strandline import Client, Cluster, Message, Topic
 from strandline._system import locked
-from strandline._testing.container import KafkaContainer
+from strandline._testing.container import KafkaContainer, RedpandaContainer
 from strandline._testing.seeds import fill
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
 
@@ -553,4 +553,4 @@ def _cut(text: str) -> str:
     return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
 
 
-__all__ = ["ClusterSpec", "Clusters", "KafkaContainer", "KafkaTopic", "TopicFactory", "report"]
+__all__ = ["ClusterSpec", "Clusters", "KafkaContainer", "KafkaTopic", "RedpandaContainer", "TopicFactory", "report"]

@@ -1,13 +1,18 @@
-"""A broker with the methods of `KafkaContainer` in testcontainers."""
+"""A broker with the methods of `KafkaContainer` and `RedpandaContainer` in testcontainers."""
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from strandline._strandline import Cluster, _read_image_variables
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
+    from os import PathLike
     from types import TracebackType
 
     from typing_extensions import Self
@@ -43,7 +48,7 @@ class KafkaContainer:
     security_protocol : str, default "PLAINTEXT"
         The protocol of that listener.
     **docker
-        Options for Docker, which have no effect.
+        Options for Docker. Only `env`, a dict of variables, has an effect.
 
     Examples
     --------
@@ -67,11 +72,16 @@ class KafkaContainer:
         **docker: Any,
     ) -> None:
         """Describe the broker; `start` starts it."""
+        self.image = image
         self.port = port
+        self.kraft_enabled = False
+        self.cluster_id: str | None = None
         self.env = {"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": f"{listener_name}:{security_protocol}"}
+        self.with_envs(**docker.get("env") or {})
         self._listener = listener_name
         self._host_port = 0
         self._cluster: Cluster | None = None
+        self._closing = ExitStack()
 
     def with_env(self, key: str, value: object) -> Self:
         """Set a variable of Kafka's image for the next start. Those for addresses, folders and ids have no effect.
@@ -86,7 +96,54 @@ class KafkaContainer:
         self.env[key] = str(value)
         return self
 
-    def with_bind_ports(self, container: int | str, host: int | None = None) -> Self:
+    def with_envs(self, **variables: object) -> Self:
+        """Set several variables for the next start.
+
+        Parameters
+        ----------
+        **variables
+            The variables, as in `with_env`.
+        """
+        for key, value in variables.items():
+            self.with_env(key, value)
+        return self
+
+    def with_env_file(self, env_file: str | PathLike[str]) -> Self:
+        """Set the variables of a file for the next start. This needs python-dotenv, as testcontainers does.
+
+        Parameters
+        ----------
+        env_file : str or path
+            The file, with a line `KEY=VALUE` for each variable.
+        """
+        try:
+            dotenv = import_module("dotenv")
+        except ImportError as error:
+            raise ImportError("with_env_file needs python-dotenv: pip install python-dotenv") from error
+        return self.with_envs(**dotenv.dotenv_values(env_file))
+
+    def with_cluster_id(self, cluster_id: str) -> Self:
+        """Set the id of the cluster for the next start.
+
+        Parameters
+        ----------
+        cluster_id : str
+            The id that clients see; by default a random one.
+        """
+        self.cluster_id = cluster_id
+        return self
+
+    def with_exposed_ports(self, *ports: int | str) -> Self:
+        """Return the container: the ports of the broker and of the registry are always exposed.
+
+        Parameters
+        ----------
+        *ports : int or str
+            They have no effect.
+        """
+        return self
+
+    def with_bind_ports(self, container: int | str, host: int | str | None = None) -> Self:
         """Listen on a fixed port.
 
         Parameters
@@ -97,7 +154,7 @@ class KafkaContainer:
             The port for clients; by default a free one.
         """
         if str(container).removesuffix("/tcp") == str(self.port):
-            self._host_port = host or 0
+            self._host_port = int(host or 0)
         return self
 
     def with_name(self, name: str) -> Self:
@@ -112,7 +169,50 @@ class KafkaContainer:
 
     def with_kraft(self) -> Self:
         """Return the container: its broker never needs ZooKeeper."""
+        self.kraft_enabled = True
         return self
+
+    def with_kwargs(self, **docker: Any) -> Self:
+        """Return the container.
+
+        Parameters
+        ----------
+        **docker
+            Options for Docker, which have no effect.
+        """
+        return self
+
+    def with_tmpfs_mount(self, container_path: str, size: str | None = None) -> Self:
+        """Return the container: its data is temporary anyway.
+
+        Parameters
+        ----------
+        container_path, size : str
+            They have no effect.
+        """
+        return self
+
+    def maybe_emulate_amd64(self) -> Self:
+        """Return the container: its broker needs no emulation."""
+        return self
+
+    def waiting_for(self, strategy: object) -> Self:
+        """Return the container.
+
+        Parameters
+        ----------
+        strategy
+            It has no effect, because the broker answers when `start` returns.
+        """
+        return self
+
+    def reload(self) -> None:
+        """Do nothing, because `status` is always current."""
+
+    @property
+    def status(self) -> str:
+        """Whether the broker is "running" or "not_started"."""
+        return "not_started" if self._cluster is None else "running"
 
     def start(self, timeout: float | None = None) -> Self:
         """Start the broker, unless it runs. It answers when this returns.
@@ -130,10 +230,18 @@ class KafkaContainer:
             config["listeners"] = f"{self._listener}://{_HOST}:{self._host_port},STRANDLINE://{_HOST}:0"
             config["inter.broker.listener.name"] = "STRANDLINE"
             config["listener.security.protocol.map"] += ",STRANDLINE:PLAINTEXT"
-            self._cluster = Cluster(schema_registry=True, config=config)
+            self._cluster = Cluster(self._data_dir(), schema_registry=True, config=config)
             for name, partitions, configs in topics:
                 self._cluster.create_topic(name, partitions, config=configs)
         return self
+
+    def _data_dir(self) -> Path | None:
+        """Return a temporary data dir that is formatted with `cluster_id`, if that is set."""
+        if self.cluster_id is None:
+            return None
+        folder = Path(self._closing.enter_context(TemporaryDirectory(prefix="strandline-")))
+        (folder / "meta.properties").write_text(f"version=1\nnode.id=1\ncluster.id={self.cluster_id}\n")
+        return folder
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:
         """Stop the broker, and delete its data.
@@ -144,8 +252,9 @@ class KafkaContainer:
             They have no effect.
         """
         cluster, self._cluster = self._cluster, None
-        if cluster is not None:
-            cluster.close()
+        with self._closing:
+            if cluster is not None:
+                cluster.close()
 
     @property
     def cluster(self) -> Cluster:
@@ -186,3 +295,26 @@ class KafkaContainer:
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None:
         """Stop the broker."""
         self.stop()
+
+
+class RedpandaContainer(KafkaContainer):
+    """A `KafkaContainer` with the ports of testcontainers' `RedpandaContainer`.
+
+    Parameters
+    ----------
+    image : str, optional
+        It has no effect.
+    **docker
+        As for `KafkaContainer`.
+    """
+
+    __module__ = "strandline.testing"
+
+    redpanda_port = 9092
+    """The port of the broker "in the container"."""
+    schema_registry_port = 8081
+    """The port of the schema registry "in the container"."""
+
+    def __init__(self, image: str | None = None, **docker: Any) -> None:
+        """Describe the broker; `start` starts it."""
+        super().__init__(image, self.redpanda_port, **docker)

@@ -16,6 +16,8 @@ use super::{Failure, os};
 pub(super) async fn run(program: &OsStr, arguments: &[OsString], broker: &RunningBroker) -> Result<(), Failure> {
     let mut command = Command::new(program);
     command.args(arguments).env("KAFKA_BOOTSTRAP_SERVERS", broker.bootstrap_servers());
+    // By this one, the pytest plugin knows that the address in the other one is that of a broker for this run.
+    command.env("STRANDLINE_SERVED", broker.bootstrap_servers());
     command.envs(broker.schema_registry_url().map(|url| ("SCHEMA_REGISTRY_URL", url)));
     let mut signals = os::Forwarded::listen()?;
     let mut child = command.spawn().map_err(|error| {

@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 from kafka import KafkaProducer
 
 import strandline as sl
-from strandline.testing import KafkaContainer
+from strandline.testing import KafkaContainer, RedpandaContainer
 from strandline.types import Acl
 from support import ROOT
 from support.brokers import free_port, strandline_binary
@@ -110,6 +110,23 @@ def test_one_broker_listens_from_the_first_conftest_on(pytester: pytest.Pytester
     assert "value='shown'" in ran.stdout.str()
 
 
+def test_the_fixtures_use_the_broker_of_serve_if_it_has_their_port(tmp_path: Path) -> None:
+    port = free_port()
+    options = f"[tool:pytest]\nstrandline_listen = localhost:{port}\nstrandline_config = num.partitions=3\n"
+    (tmp_path / "setup.cfg").write_text(options)
+    (tmp_path / "test_it.py").write_text(
+        "def test_topic(kafka_producer, kafka_topic):\n"
+        "    kafka_producer.send(kafka_topic, 'tea')\n"
+        "    assert len(kafka_topic.messages(1, timeout=60)) == 1\n"
+        "def test_registry(kafka_schema_registry): pass\n"
+    )
+    command = [strandline_binary(), "serve", "--listen", f"127.0.0.1:{port}", "--", sys.executable, "-m", "pytest"]
+    printed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    assert "1 passed, 1 warning, 1 error" in printed, printed
+    assert "has no schema registry: give it --override" in printed
+    assert "strandline_config does not apply" in printed
+
+
 def test_an_address_in_use_is_a_usage_error(pytester: pytest.Pytester, cluster: sl.Cluster) -> None:
     ran = pytester.runpytest_subprocess("-o", f"strandline_listen={cluster.bootstrap_servers}")
     assert (ran.ret, "no broker can start there" in ran.stderr.str()) == (pytest.ExitCode.USAGE_ERROR, True)
@@ -177,6 +194,24 @@ def test_a_container_takes_the_variables_of_the_image() -> None:
             assert client.admin().describe_configs(broker=1)["auto.create.topics.wait"].value == "false"
     with pytest.raises(sl.errors.ClosedError, match="call start"):
         container.get_bootstrap_server()
+
+
+@pytest.mark.parametrize("kind", [KafkaContainer, RedpandaContainer])
+def test_a_container_has_the_calls_that_need_no_docker(kind: type[KafkaContainer]) -> None:
+    cluster_id = "c3RyYW5kbGluZS10ZXN0cw"
+    container = kind(env={"KAFKA_NUM_PARTITIONS": 3}).with_envs(KAFKA_CREATE_TOPICS="a:2:1").with_cluster_id(cluster_id)
+    container.with_exposed_ports(9093).with_kwargs(mem_limit="1g").with_tmpfs_mount("/data").maybe_emulate_amd64()
+    assert container.waiting_for(None).with_kraft().kraft_enabled
+    with container as kafka, sl.connect(kafka.get_bootstrap_server()) as client, client.producer() as producer:
+        data_dir = Path(kafka.cluster.data_dir)
+        assert kafka.status == "running"
+        assert client.admin().describe_cluster().cluster_id == cluster_id
+        assert client.topics() == ["a"]
+        assert len(producer.partitions_for("b")) == 3
+        port = kafka.get_exposed_port(9092 if kind is RedpandaContainer else 9093)
+        assert kafka.get_bootstrap_server() == f"127.0.0.1:{port}"
+    assert container.status == "not_started"
+    assert not data_dir.exists()
 
 
 @pytest.mark.parametrize("brokers", [1, 2])
