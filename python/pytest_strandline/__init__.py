@@ -56,8 +56,8 @@ if TYPE_CHECKING:
 
     from pytest_strandline._listening import Listening
     from strandline import Cluster
-    from strandline.differences import Differences
     from strandline.explore import Report
+    from strandline.results import Differences
     from strandline.testing import Clusters, ClusterSpec, TopicFactory
 
 

@@ -63,13 +63,10 @@ from strandline._strandline import (
     connect,
     open_log,
 )
-from strandline.differences import Differences
 from strandline.errors import JobError, KafkaError, MirrorError, PipelineError, StrandlineError
 from strandline.group import Group
-from strandline.hits import Hits
-from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
-from strandline.requests import Request, Requests
+from strandline.results import Differences, Hits, Metrics, Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
@@ -94,6 +91,8 @@ else:
         """Import a job at its first use, so that other programs start faster."""
         from importlib import import_module
 
+        if name in ("differences", "hits", "metrics", "requests"):
+            return import_module(f"strandline.{name}")
         for module, names in _JOBS.items():
             if name in names:
                 return getattr(import_module(f"strandline.{module}"), name)

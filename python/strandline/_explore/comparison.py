@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Hashable, Mapping, Sequence
 
     from strandline._strandline import Cluster, Message
-    from strandline.differences import Differences
+    from strandline.results import Differences
 
 
 def chosen(topics: Sequence[str] | None, written: Collection[str], existing: Collection[str]) -> list[str]:

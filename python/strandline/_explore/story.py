@@ -9,7 +9,7 @@ from strandline._explore.schedule import COMMITS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from strandline.requests import Request
+    from strandline.results import Request
 
 _LONGEST = 16
 # The error of the fault "refuse", which no client retries.

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from strandline._explore.schedule import Point
-    from strandline.requests import Request
+    from strandline.results import Request
 
 # The `client.id` of the explorer's own requests begins with this.
 EXPLORER = "strandline-explorer"

@@ -86,3 +86,21 @@ def test_a_closed_cluster_has_no_metrics() -> None:
         pass
     with pytest.raises(sl.errors.ClosedError):
         cluster.metrics()
+
+
+def test_all_tables_of_results_behave_alike() -> None:
+    with sl.Cluster() as cluster, cluster.fork() as fork:
+        cluster.brokers[0].record_requests()
+        with cluster.producer() as producer:
+            producer.send("orders", "tea")
+        tables = [cluster.metrics(), cluster.find("tea"), cluster.diff(fork), cluster.brokers[0].requests()]
+    for table in tables:
+        rows = list(table)
+        assert rows
+        assert len(table) == len(rows) == len(table.to_pyarrow()) == len(table.to_pandas()) == len(table.to_polars())
+        assert table[-1] == rows[-1]
+        with pytest.raises(IndexError):
+            table[len(rows)]
+        assert f"<th>{table.to_pyarrow().column_names[0]}" in table._repr_html_()
+    old_names = [sl.metrics.Metrics, sl.hits.Hits, sl.differences.Differences, sl.requests.Requests]
+    assert old_names == [type(table) for table in tables]

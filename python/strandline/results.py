@@ -1,0 +1,340 @@
+"""The tables that calls return: `Differences`, `Hits`, `Metrics` and `Requests`.
+
+Each has a length and rows, converts to pyarrow, pandas and polars, and shows itself in a notebook. Libraries with
+Arrow's PyCapsule interface accept it directly, as in ``polars.DataFrame(table)`` or ``duckdb.sql("FROM table")``.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from strandline._optional import needs
+from strandline._scans import preview
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    import pandas
+    import polars
+    import pyarrow
+
+    from strandline._strandline import NativeBatch
+
+__all__ = ["Differences", "Hits", "Metrics", "Request", "Requests"]
+
+Row = TypeVar("Row")
+
+# The number of rows that a table shows of itself.
+_SHOWN = 20
+# How wide a printed difference may be.
+_WIDTH = 40
+
+
+class _Table(ABC, Generic[Row]):
+    """What all tables of results can do."""
+
+    __slots__ = ()
+
+    # What a row is called.
+    _noun = "row"
+
+    @abstractmethod
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object: ...
+
+    @abstractmethod
+    def __len__(self) -> int: ...
+
+    @abstractmethod
+    def __iter__(self) -> Iterator[Row]: ...
+
+    @abstractmethod
+    def __getitem__(self, index: int) -> Row: ...
+
+    def _needs(self, library: str, method: str) -> Any:
+        return needs(library, f"{type(self).__name__}.{method}")
+
+    def to_pyarrow(self) -> pyarrow.Table:
+        """Return the table as a `pyarrow.Table`."""
+        table: pyarrow.Table = self._needs("pyarrow", "to_pyarrow").table(self)
+        return table
+
+    def to_pandas(self) -> pandas.DataFrame:
+        """Return the table as a `pandas.DataFrame`."""
+        self._needs("pandas", "to_pandas")
+        frame: pandas.DataFrame = self._needs("pyarrow", "to_pandas").table(self).to_pandas()
+        return frame
+
+    def to_polars(self) -> polars.DataFrame:
+        """Return the table as a `polars.DataFrame`."""
+        frame: polars.DataFrame = self._needs("polars", "to_polars").DataFrame(self)
+        return frame
+
+    def _sentence(self) -> str:
+        count = f"{len(self):,} {self._noun}{'' if len(self) == 1 else 's'}"
+        return f"{count}, of which these are the first {_SHOWN}" if len(self) > _SHOWN else count
+
+    def _cells(self) -> preview.Cells:
+        heads, rows, _ = preview.of_table(self.to_pyarrow()[:_SHOWN])
+        return preview.Cells(heads, rows[1:], self._sentence())
+
+    def _repr_html_(self) -> str:
+        from strandline import _html
+
+        return _html.cells(self._cells)
+
+
+class _NativeTable(_Table[dict[str, Any]]):
+    """A table whose columns come from Rust. Each row is a dict of its columns, which needs pyarrow."""
+
+    __slots__ = ("_native",)
+
+    def __init__(self, native: NativeBatch) -> None:
+        """Wrap a result; only the call that returns this table creates one."""
+        self._native = native
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return the table as an Arrow stream in a capsule."""
+        return self._native.__arrow_c_stream__(requested_schema)
+
+    def __len__(self) -> int:
+        """Return the number of rows."""
+        return len(self._native)
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        """Yield each row as a dict of its columns; this needs pyarrow."""
+        return iter(self.to_pyarrow().to_pylist())
+
+    def __getitem__(self, index: int) -> dict[str, Any]:
+        """Return a row as a dict of its columns; this needs pyarrow."""
+        position = range(len(self))[index]
+        row: dict[str, Any] = self.to_pyarrow().slice(position, 1).to_pylist()[0]
+        return row
+
+
+class Differences(_NativeTable):
+    """What two clusters differ in: a table with one row for each difference, and none if they are equal.
+
+    The columns are `what` ("topic", "partitions", "config", "offset" or "record"), `topic`, `partition`, the `offset`
+    of a record, a `name`, and the value `here` and `there`: null where there is none. The name is that of a config or
+    of a group. For two records it lists the parts that differ ("value", "key", "header:NAME", "timestamp"), of which
+    `here` and `there` show the first.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.fork() as fork:
+    ...     _ = fork.create_topic("drafts")
+    ...     [(row["what"], row["topic"]) for row in fork.diff(cluster)]
+    [('topic', 'drafts')]
+    """
+
+    __slots__ = ("_first",)
+    _noun = "difference"
+
+    def __init__(self, native: NativeBatch, first: list[tuple[str, ...]]) -> None:
+        """Wrap the result of `Cluster.diff`, with the first rows as text."""
+        super().__init__(native)
+        self._first = first
+
+    def __repr__(self) -> str:
+        """Show the first differences, one in a line."""
+        if not len(self):
+            return "no differences"
+        heads = ["what", "topic", "partition", "offset", "name", "here", "there"]
+        rows = [[_shortened(text) for text in row] for row in self._first]
+        more = len(self) - len(rows)
+        return preview.Cells(heads, rows, f"and {more:,} more" if more > 0 else "").text()
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
+
+
+class Hits(_NativeTable):
+    """The records that contain a text: a table with a row for each, in the order of their timestamps.
+
+    | column | content |
+    |---|---|
+    | `topic`, `partition`, `offset`, `timestamp` | where the record is |
+    | `key`, `value`, `headers` | its content as text: JSON if it has a schema, and escapes for bytes that are no text |
+    | `transaction` | "committed", "aborted" or "open"; null if it was written without one |
+    | `committed_by` | the groups whose committed offset is past the record |
+    | `waiting_for` | the other groups that have an offset or an assigned partition in its topic |
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("orders", {"item": "tea"})
+    ...     [(hit["topic"], hit["offset"]) for hit in cluster.find("tea")]
+    [('orders', 0)]
+    """
+
+    __slots__ = ("_unreadable",)
+    _noun = "hit"
+
+    def __init__(self, native: NativeBatch, unreadable: list[str]) -> None:
+        """Wrap the result of `Cluster.find`."""
+        super().__init__(native)
+        self._unreadable = unreadable
+
+    @property
+    def unreadable(self) -> list[str]:
+        """The topics that were not searched, because the client may not read them."""
+        return list(self._unreadable)
+
+    def _sentence(self) -> str:
+        unreadable = f"; not searched: {', '.join(self._unreadable)}" if self._unreadable else ""
+        return super()._sentence() + unreadable
+
+    def __repr__(self) -> str:
+        """Show the first hits, one in a line."""
+        try:
+            return self._cells().text() if len(self) else self._sentence()
+        except ImportError as error:
+            return f"{len(self):,} hits: {error}"
+
+
+class Metrics(_NativeTable):
+    """The values of all metrics at one moment: a table with one row for each value of each broker.
+
+    The columns are `name`, `value`, `broker` (its node id), `type` ("counter", "gauge", "summary" or "histogram"), and
+    one for each label, such as `topic`, `partition` and `consumergroup`. A label is text, or null if the metric lacks
+    it.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("orders", {"item": "tea"})
+    ...     frame = cluster.metrics().to_polars()
+    >>> name = "kafka_server_brokertopicmetrics_messagesin_total"
+    >>> frame.filter(name=name, topic="orders")["value"].to_list()
+    [1.0]
+    """
+
+    __slots__ = ()
+    _noun = "value"
+
+    def __repr__(self) -> str:
+        """Show the number of values."""
+        return f"<Metrics: {len(self):,} values>"
+
+
+class Request(NamedTuple):
+    """A row of `Requests`: a request, or its part about one partition or topic.
+
+    ``number`` counts the requests, and ``time`` is the arrival in milliseconds since 1970. ``offset`` is the one that
+    is committed, fetched or acknowledged, or that the first produced record got. ``error`` is Kafka's name of the error
+    in the response. ``fault`` is "held", "delayed", "response held" or "response lost". ``done`` is whether the broker
+    has finished the request: until then the values from the response are `None`.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     cluster.brokers[0].record_requests()
+    ...     _ = producer.send("flights", "EWR-IAH").result()
+    ...     requests = cluster.brokers[0].requests()
+    >>> [(row.topic, row.offset) for row in requests if row.api == "Produce"]
+    [('flights', 0)]
+    """
+
+    number: int
+    time: int
+    client_id: str
+    connection: int
+    api: str
+    version: int
+    group_id: str | None
+    transactional_id: str | None
+    topic: str | None
+    partition: int | None
+    offset: int | None
+    records: int | None
+    error: str | None
+    fault: str | None
+    done: bool
+
+
+_NUMBERS = ("number", "time", "connection", "version", "partition", "offset", "records")
+# The columns and the number of requests that are printed.
+_PRINTED = ("number", "client_id", "api", "group_id", "topic", "partition", "offset", "records", "error", "fault")
+_LAST = 30
+
+
+def _columns(number: object, flag: object, text: object) -> dict[str, object]:
+    """Return the type of each column of requests, given the three types in a library."""
+    types = dict.fromkeys(Request._fields, text)
+    return types | dict.fromkeys(_NUMBERS, number) | {"done": flag}
+
+
+class Requests(_Table[Request]):
+    """The requests of clients in the order in which the broker began them: a table whose rows are `Request` tuples.
+
+    A request has a row for each partition or topic that it or its response names, and one row if there is none.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     cluster.brokers[0].record_requests()
+    ...     _ = producer.send("flights", "EWR-IAH").result()
+    ...     requests = cluster.brokers[0].requests()
+    >>> requests.to_polars().filter(api="Produce")["records"].to_list()
+    [1]
+    """
+
+    __slots__ = ("_rows",)
+
+    def __init__(self, rows: Iterable[tuple[tuple[Any, ...], tuple[Any, ...]]]) -> None:
+        """Wrap the result of `Broker.requests`."""
+        self._rows = [Request._make(request + part) for request, part in rows]
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return the table as an Arrow stream in a capsule; this needs pyarrow."""
+        return self.to_pyarrow().__arrow_c_stream__(requested_schema)
+
+    def __len__(self) -> int:
+        """Return the number of rows."""
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[Request]:
+        """Iterate over the rows."""
+        return iter(self._rows)
+
+    def __getitem__(self, index: int) -> Request:
+        """Return a row."""
+        return self._rows[index]
+
+    def to_pyarrow(self) -> pyarrow.Table:
+        """Return the table as a `pyarrow.Table`."""
+        arrow = self._needs("pyarrow", "to_pyarrow")
+        schema = arrow.schema(_columns(arrow.int64(), arrow.bool_(), arrow.string()))
+        table: pyarrow.Table = arrow.Table.from_pylist([row._asdict() for row in self._rows], schema)
+        return table
+
+    def to_pandas(self) -> pandas.DataFrame:
+        """Return the table as a `pandas.DataFrame`."""
+        frame: pandas.DataFrame = self._needs("pandas", "to_pandas").DataFrame(self._rows, columns=Request._fields)
+        return frame.astype(_columns("Int64", "bool", "string"))
+
+    def to_polars(self) -> polars.DataFrame:
+        """Return the table as a `polars.DataFrame`."""
+        library = self._needs("polars", "to_polars")
+        frame: polars.DataFrame = library.DataFrame(self._rows, _columns(int, bool, str), orient="row")
+        return frame
+
+    def __repr__(self) -> str:
+        """Show the last rows, one in a line."""
+        if not self._rows:
+            return "no requests"
+        rows = []
+        for request in self._rows[-_LAST:]:
+            values = [getattr(request, name) for name in _PRINTED]
+            rows.append(["" if value is None else str(value) for value in values])
+        earlier = len(self) - _LAST
+        return preview.Cells(list(_PRINTED), rows, f"and {earlier:,} earlier rows" if earlier > 0 else "").text()
