@@ -24,13 +24,13 @@ pub(crate) const CLUSTER: &str = "MkU3OEVBNTcwNTJENDM2Qg";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns a free port that stays free until it is used. The system assigns ports below 32768 only on request, and this
-/// function returns each port once.
+/// function returns each port once. Python's tests run at the same time, and use the ports below 24000.
 pub(crate) fn free_port() -> u16 {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     // A parallel run of the tests probably begins elsewhere.
-    let first = std::process::id() as u16 % 100 * 200;
+    let first = std::process::id() as u16 % 40 * 200;
     loop {
-        let port = 10_000 + (first + TAKEN.fetch_add(1, Ordering::Relaxed)) % 20_000;
+        let port = 24_000 + (first + TAKEN.fetch_add(1, Ordering::Relaxed)) % 8_000;
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
             return port;
         }

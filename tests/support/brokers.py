@@ -92,9 +92,9 @@ def java_command(
 
 
 # Ports below 32768, which the system assigns only on request. The first one depends on the process id, so that parallel
-# runs of the tests use different ports.
-_PORTS = itertools.cycle(range(10_000, 30_000))
-collections.deque(itertools.islice(_PORTS, os.getpid() % 100 * 200), maxlen=0)
+# runs of the tests use different ports. Rust's tests run at the same time, and use the ports from 24000 on.
+_PORTS = itertools.cycle(range(10_000, 24_000))
+collections.deque(itertools.islice(_PORTS, os.getpid() % 70 * 200), maxlen=0)
 
 
 def free_port() -> int:

@@ -54,10 +54,10 @@ def test_a_member_with_its_last_messages_takes_part_in_rebalances(
 
 
 def test_slow_last_messages_keep_the_member_in_its_group(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    fill(cluster, topic, 2)
-    with reader(cluster, topic, max_poll_interval_ms=1000) as consumer:
-        # Together the handlers take longer than the interval.
-        assert consumer.process(lambda _: threading.Event().wait(0.8)) == (2, 0)
+    fill(cluster, topic, 25)
+    with reader(cluster, topic, max_poll_interval_ms=2000) as consumer:
+        # Together the handlers take longer than the interval, and each is far below it.
+        assert consumer.process(lambda _: threading.Event().wait(0.1)) == (25, 0)
 
 
 def test_a_long_job_keeps_its_member_and_its_lock(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
@@ -101,5 +101,16 @@ def test_deleted_jobs_are_not_waiting(cluster: sl.Cluster, topic: sl.Topic) -> N
 
 def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, topic: sl.Topic) -> None:
     queue_of(cluster, topic, 2100).close()
-    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=1)
-    assert queue.run(lambda job: job.offset == 0 and threading.Event().wait(4), workers=4).done == 2100
+    idle_timeout = 3
+    is_full = threading.Event()
+
+    def handle(job: sl.Job) -> None:
+        # A broker delivers at most 2,000 jobs after the first one that is not done.
+        if job.offset == 1999:
+            is_full.set()
+        elif job.offset == 0:
+            assert is_full.wait(WAIT)
+            threading.Event().wait(idle_timeout + 0.5)
+
+    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=idle_timeout)
+    assert queue.run(handle, workers=4).done == 2100
