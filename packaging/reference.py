@@ -4,6 +4,10 @@ import re
 
 import griffe
 
+EXAMPLE = r"(?m)^>>> .*(?:\n.+)*"
+MODULES_WITH_PAGES = ("explore", "testing", "types", "typing")
+VARIADIC = (griffe.ParameterKind.var_positional, griffe.ParameterKind.var_keyword)
+
 
 class Reference(griffe.Extension):
     """Shows each class as a program sees it, without the private bases that the stub needs for type checkers."""
@@ -21,11 +25,12 @@ class Reference(griffe.Extension):
             # Such a member exists only to tell the users of other clients what to call instead.
             if not member.is_alias and member.docstring and member.docstring.value.startswith("Not available"):
                 cls.del_member(name)
+        begin_with_example(cls)
         new = cls.members.get("__new__")
         if isinstance(new, griffe.Function) and "__init__" not in cls.members:
             cls.set_member("__init__", griffe.Function("__init__", parameters=new.parameters))
         for member in [cls, *cls.members.values()]:
-            if isinstance(member, griffe.Class | griffe.Function) and not cls.name.startswith("_"):
+            if isinstance(member, griffe.Class | griffe.Function):
                 follow_signature(member)
                 fence_examples(member)
 
@@ -40,27 +45,49 @@ class Reference(griffe.Extension):
         fence_examples(mod)
 
 
+def begin_with_example(cls: griffe.Class) -> None:
+    """Move the example of a class before its parameters. A class without one gets that of its module."""
+    if not cls.docstring:
+        return
+    sections = cls.docstring.parsed
+    examples = [section for section in sections if isinstance(section, griffe.DocstringSectionExamples)]
+    for section in examples:
+        sections.remove(section)
+    module = cls.module.docstring
+    if ">>>" not in cls.docstring.value and module and cls.module.name not in MODULES_WITH_PAGES:
+        shared = re.findall(EXAMPLE, module.value)
+        examples = [griffe.DocstringSectionText(text) for text in shared[:1]]
+    sections[1:1] = examples
+
+
 def fence_examples(owner: griffe.Object) -> None:
     """Mark the examples outside the section "Examples" as code, because `>>>` begins a quotation in Markdown."""
     for section in owner.docstring.parsed if owner.docstring else []:
         if isinstance(section, griffe.DocstringSectionText):
-            section.value = re.sub(r"(?m)^>>> .*(\n.+)*", r"```pycon\n\g<0>\n```", section.value)
+            section.value = re.sub(EXAMPLE, r"```pycon\n\g<0>\n```", section.value)
 
 
 def follow_signature(owner: griffe.Class | griffe.Function) -> None:
-    """Give each described parameter the type of the signature.
+    """Give each described parameter the type and the default of the signature.
 
-    If a docstring describes several parameters together, griffe shows all of them with the type and the default of the
-    first one. So these get their own default too.
+    griffe takes them from the docstring, in which it mistakes the first of several choices for the default.
     """
     for section in owner.docstring.parsed if owner.docstring else []:
         if isinstance(section, griffe.DocstringSectionParameters):
-            texts = [described.description for described in section.value]
             for described in section.value:
-                name = described.name.lstrip("*")
-                if name in owner.parameters:
-                    described.annotation = owner.parameters[name].annotation
-                    if name != described.name:
-                        described.value = None
-                    elif described.description and texts.count(described.description) > 1:
-                        described.value = owner.parameters[name].default
+                follow_parameter(owner, described)
+
+
+def follow_parameter(owner: griffe.Class | griffe.Function, described: griffe.DocstringParameter) -> None:
+    """Show the default of the signature. If that is `None` or there is none, the text says what the docstring names."""
+    name = described.name.lstrip("*")
+    described.value = None
+    if name in owner.parameters:
+        parameter = owner.parameters[name]
+        described.annotation = parameter.annotation
+        if parameter.kind not in VARIADIC:
+            described.value = parameter.default
+    docstring = owner.docstring.value if owner.docstring else ""
+    named = re.search(rf"(?m)^{name} : .*, default (.+)$", docstring)
+    if named and str(described.value) == "None" != named[1]:
+        described.description = f"{described.description} By default `{named[1]}`.".lstrip()

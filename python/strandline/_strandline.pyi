@@ -27,15 +27,12 @@ import polars
 import pyarrow
 from typing_extensions import Self, Unpack, disjoint_base
 
-from strandline.differences import Differences
 from strandline.group import Group
-from strandline.hits import Hits
-from strandline.metrics import Metrics
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
 from strandline.postgres import Capture, Sink
 from strandline.queue import AsyncQueue, Queue
-from strandline.requests import Requests
+from strandline.results import Differences, Hits, Metrics, Requests
 from strandline.scan import Preview, Progress, Scan
 from strandline.stream import Stream
 from strandline.types import (
@@ -1584,6 +1581,16 @@ class RequestFault:
 
     Created by `cluster.brokers[0].fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
     `lose_responses`.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     broker = cluster.brokers[0]
+    ...     fault = broker.fail_requests("Produce", "NOT_ENOUGH_REPLICAS", times=1)
+    ...     _ = producer.send("orders", "tea").result()
+    ...     fault.remaining
+    0
     """
     @property
     def remaining(self) -> int | None:
@@ -1620,6 +1627,13 @@ class Console:
 
     A notebook shows the page itself. It is served until `close()`, the end of its `with` block, or the end of its
     cluster or client.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.console() as console:
+    ...     print(console.url)
+    http://127.0.0.1:...
     """
     @property
     def url(self) -> str:
@@ -1703,6 +1717,14 @@ class Network:
 
     Data that it holds back is not lost: it arrives when the network is healed, as with TCP. Clients can always reach
     every broker.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster(brokers=3) as cluster:
+    ...     cluster.network.partition({0}, {1, 2})
+    ...     cluster.network.heal()
+    ...     cluster.wait_healthy()
     """
     def partition(self, *groups: AbstractSet[int]) -> None:
         """Cut all links between brokers of different groups: `partition({0}, {1, 2})`.
@@ -1802,6 +1824,14 @@ class Client(_Connected):
     """A client of any Kafka cluster; created by `connect`.
 
     It has the same producers, consumers, topics and admin client as a `Cluster`.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
+    ...     _ = client.create_topic("orders")
+    ...     client.topics()
+    ['orders']
     """
     @property
     def bootstrap_servers(self) -> str:
@@ -2873,8 +2903,8 @@ class _Consumers:
 
         Parameters
         ----------
-        timeout : float, default 30.0
-            The longest time that this may take, in seconds.
+        timeout : float, default 25.0
+            The longest time that this may take, in seconds. Supervisors kill a process after 30.
         """
 
 @final
@@ -2884,6 +2914,17 @@ class Job(Message):
 
     It has all that a `Message` has. `with job:` accepts it at the end of the block, and releases it if the block raises,
     unless the block has decided about it.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("mails", "welcome")
+    ...     with cluster.queue("mails", group_id="senders") as queue:
+    ...         with queue.next() as job:
+    ...             print(job.value, job.deliveries)
+    b'welcome' 1
     """
     @property
     def deliveries(self) -> int:
@@ -3085,7 +3126,7 @@ class Consumer(_Consumers):
     def end_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def offsets_for_times(self, timestamps: Moments) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
-    def close(self, timeout: Duration = 30.0) -> None: ...
+    def close(self, timeout: Duration = 25.0) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
 
@@ -3194,7 +3235,7 @@ class AsyncConsumer(_Consumers):
     def offsets_for_times(
         self, timestamps: Moments
     ) -> Coroutine[Any, Any, dict[TopicPartition, OffsetAndTimestamp | None]]: ...
-    def close(self, timeout: Duration = 30.0) -> Coroutine[Any, Any, None]: ...
+    def close(self, timeout: Duration = 25.0) -> Coroutine[Any, Any, None]: ...
     def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
     def __aexit__(
         self, *_exception: type[BaseException] | BaseException | TracebackType | None
@@ -3582,7 +3623,18 @@ class Topic:
 
 @final
 class DataDir:
-    """The data dir of a stopped broker, or an object store with remote segments; created by `open_log`."""
+    """The data dir of a stopped broker, or an object store with remote segments; created by `open_log`.
+
+    Examples
+    --------
+    >>> import tempfile
+    >>> import strandline as sl
+    >>> with tempfile.TemporaryDirectory() as folder:
+    ...     with sl.Cluster(folder) as cluster, cluster.producer() as producer:
+    ...         _ = producer.send("orders", "tea")
+    ...     sl.open_log(folder).topics()
+    ['orders']
+    """
     @property
     def path(self) -> Path:
         """The folder, or the address of the object store."""
@@ -3725,6 +3777,16 @@ class DataDirTopic:
 
     It has the partitions that this broker stored, up to the end of their logs, regardless of the state of other
     brokers; in an object store, the records that were copied so far.
+
+    Examples
+    --------
+    >>> import tempfile
+    >>> import strandline as sl
+    >>> with tempfile.TemporaryDirectory() as folder:
+    ...     with sl.Cluster(folder) as cluster, cluster.producer() as producer:
+    ...         _ = producer.send("orders", "tea")
+    ...     sl.open_log(folder).topic("orders").record_count
+    1
     """
     @property
     def name(self) -> str:

@@ -1,6 +1,13 @@
 """Finds where a consumer loses or doubles work, and compares two versions of one on recorded traffic.
 
 The fixtures `kafka_explore` and `kafka_replay` call these functions. This module does not depend on pytest.
+
+>>> import strandline as sl
+>>> from strandline.explore import explore
+>>> def seed(cluster: sl.Cluster) -> None:
+...     with cluster.producer() as producer:
+...         producer.send("orders", "tea")
+>>> report = explore(["./billing", "{bootstrap_servers}"], seed=seed)  # doctest: +SKIP
 """
 
 from __future__ import annotations
@@ -34,7 +41,7 @@ if TYPE_CHECKING:
     from strandline._explore.judge import Expectation
     from strandline._explore.launcher import Program
     from strandline._explore.schedule import Kind
-    from strandline.differences import Differences
+    from strandline.results import Differences
     from strandline.typing import Duration, Names, PathName, Paths, Settings, Topics
 
 __all__ = ["ExplorationError", "Finding", "Report", "Result", "Run", "explore", "replay"]

@@ -1,4 +1,8 @@
-"""The types of arguments, under the names that signatures show. Use them in your own annotations too."""
+"""The types of arguments, under the names that signatures show. Use them in your own annotations too.
+
+>>> from strandline.typing import Duration
+>>> patience: Duration = "90s"
+"""
 
 from __future__ import annotations
 

@@ -50,6 +50,18 @@ class Run(Generic[StatusT]):
 
     A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
     the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("orders", {"item": "tea"})
+    ...     inputs = {"orders": sl.rows("orders")}
+    ...     copy = cluster.pipeline("copy", "FROM orders", inputs=inputs, output="copies")
+    ...     with copy.start() as run:
+    ...         run.running
+    True
     """
 
     __module__ = "strandline"

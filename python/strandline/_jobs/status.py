@@ -23,6 +23,17 @@ class JobStatus(_Counts):
 
     ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet.
     ``waits_for`` names what it waits for, such as a topic that does not exist, and what ends the wait.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("orders", {"item": "tea"})
+    ...     inputs = {"orders": sl.rows("orders")}
+    ...     copy = cluster.pipeline("copy", "FROM orders", inputs=inputs, output="copies")
+    ...     copy.status().lag
+    1
     """
 
     waits_for: str | None = None
@@ -57,6 +68,18 @@ class PipelineStatus(JobStatus):
     ``waits_for`` names the partition, the topic or the earlier pipeline that it waits for, and what ends the wait.
 
     The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster:
+    ...     with cluster.producer() as producer:
+    ...         _ = producer.send("orders", {"item": "tea"})
+    ...     inputs = {"orders": sl.rows("orders")}
+    ...     copy = cluster.pipeline("copy", "FROM orders", inputs=inputs, output="copies")
+    ...     status = copy.run(until="latest")
+    >>> status.read, status.written, status.lag
+    (1, 1, 0)
     """
 
     used = 0

@@ -119,6 +119,16 @@ enum Logs {
 }
 
 /// The data dir of a stopped broker, or an object store with remote segments; created by `open_log`.
+///
+/// Examples
+/// --------
+/// >>> import tempfile
+/// >>> import strandline as sl
+/// >>> with tempfile.TemporaryDirectory() as folder:
+/// ...     with sl.Cluster(folder) as cluster, cluster.producer() as producer:
+/// ...         _ = producer.send("orders", "tea")
+/// ...     sl.open_log(folder).topics()
+/// ['orders']
 #[pyclass(frozen, module = "strandline")]
 pub struct DataDir {
     inner: Home<Arc<Logs>>,
@@ -252,6 +262,16 @@ enum TopicLogs {
 ///
 /// It has the partitions that this broker stored, up to the end of their logs, regardless of the state of other
 /// brokers; in an object store, the records that were copied so far.
+///
+/// Examples
+/// --------
+/// >>> import tempfile
+/// >>> import strandline as sl
+/// >>> with tempfile.TemporaryDirectory() as folder:
+/// ...     with sl.Cluster(folder) as cluster, cluster.producer() as producer:
+/// ...         _ = producer.send("orders", "tea")
+/// ...     sl.open_log(folder).topic("orders").record_count
+/// 1
 #[pyclass(frozen, module = "strandline")]
 pub struct DataDirTopic {
     inner: Home<TopicLogs>,

@@ -118,6 +118,17 @@ impl Drop for Held {
 ///
 /// It has all that a `Message` has. `with job:` accepts it at the end of the block, and releases it if the block raises,
 /// unless the block has decided about it.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster:
+/// ...     with cluster.producer() as producer:
+/// ...         _ = producer.send("mails", "welcome")
+/// ...     with cluster.queue("mails", group_id="senders") as queue:
+/// ...         with queue.next() as job:
+/// ...             print(job.value, job.deliveries)
+/// b'welcome' 1
 #[pyclass(frozen, extends = Message, module = "strandline")]
 pub struct Job(pub(super) Held);
 

@@ -32,6 +32,14 @@ use crate::clients::{diff, doctor, new_topics};
 /// A client of any Kafka cluster; created by `connect`.
 ///
 /// It has the same producers, consumers, topics and admin client as a `Cluster`.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
+/// ...     _ = client.create_topic("orders")
+/// ...     client.topics()
+/// ['orders']
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Client {
     source: Home<Arc<Source>>,

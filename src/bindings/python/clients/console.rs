@@ -26,6 +26,13 @@ const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 ///
 /// A notebook shows the page itself. It is served until `close()`, the end of its `with` block, or the end of its
 /// cluster or client.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, cluster.console() as console:
+/// ...     print(console.url)
+/// http://127.0.0.1:...
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Console {
     inner: Home<(Arc<Open>, Arc<Source>)>,

@@ -260,6 +260,14 @@ impl Broker {
 ///
 /// Data that it holds back is not lost: it arrives when the network is healed, as with TCP. Clients can always reach
 /// every broker.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster(brokers=3) as cluster:
+/// ...     cluster.network.partition({0}, {1, 2})
+/// ...     cluster.network.heal()
+/// ...     cluster.wait_healthy()
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Network {
     inner: Home<Arc<Brokers>>,

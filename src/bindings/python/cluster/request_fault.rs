@@ -18,6 +18,16 @@ use strandline_python_source::brokers::Brokers;
 ///
 /// Created by `cluster.brokers[0].fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
 /// `lose_responses`.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+/// ...     broker = cluster.brokers[0]
+/// ...     fault = broker.fail_requests("Produce", "NOT_ENOUGH_REPLICAS", times=1)
+/// ...     _ = producer.send("orders", "tea").result()
+/// ...     fault.remaining
+/// 0
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct RequestFault {
     inner: Home<(Arc<Brokers>, NodeId, u64)>,
