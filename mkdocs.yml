@@ -76,7 +76,6 @@ nav:
           - secure-broker.md
           - authorization.md
           - backup.md
-          - backup-cluster.md
           - second-site.md
           - tiered-storage.md
           - monitoring.md

@@ -46,7 +46,7 @@ offsets.topic.num.partitions=3
 
 def commands(heading: str) -> list[str]:
     """Return the commands of the section of the operating pages that has this heading."""
-    pages = "".join((ROOT / "docs" / page).read_text() for page in ("operations.md", "backup-cluster.md"))
+    pages = "".join((ROOT / "docs" / page).read_text() for page in ("operations.md", "backup.md"))
     [section] = [text for text in re.split(r"(?m)^#+ ", pages) if text.startswith(heading)]
     blocks = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
     return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))
@@ -270,8 +270,8 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     follow(*restart_of(2))
     until("the table has all records", lambda: tabled(operator) == acknowledged)
     before = set(acknowledged)
-    follow(*commands("Back up"))
-    operator.run(*commands("Restore"))
+    follow(*commands("Back up a secured cluster"))
+    operator.run(*commands("Restore a secured cluster"))
     restored = stored(operator)
     assert before <= set(restored) <= set(acknowledged)
     later = list(acknowledged)

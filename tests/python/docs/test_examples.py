@@ -22,12 +22,14 @@ from pathlib import Path
 import pytest
 
 from support.brokers import free_port, read_line, strandline_binary, tail
-from support.manual import DOCS, PAGES, blocks, name_of, part
+from support.manual import DOCS, FENCE, PAGES, blocks, name_of, part
 from support.postgres import for_examples
 
 # These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
 PROGRAMS_ELSEWHERE = {"crash-points"}
-COMMANDS_ELSEWHERE = {"clusters", "operations", "backup-cluster"}
+COMMANDS_ELSEWHERE = {"clusters", "operations"}
+# `test_procedures.py` also runs the commands from this heading to the end of its page.
+SECTION_ELSEWHERE = "## Back up a secured cluster"
 # These commands connect to no cluster, or get its address in another way than by `-b`.
 WITHOUT_BOOTSTRAP = r"strandline (init|restore|verify|run|doctor|console|serve) |--command-config|--data-dir| -b "
 
@@ -57,7 +59,8 @@ def commands(page: Path) -> list[tuple[str, str]]:
     """Return the commands of a guide or the tutorial, each with the output that the page shows."""
     if page not in [*part("How to"), DOCS / "tutorial.md"] or name_of(page) in COMMANDS_ELSEWHERE:
         return []
-    session = "".join(block.text for block in blocks(page) if block.language == "console")
+    text = page.read_text().partition(SECTION_ELSEWHERE)[0]
+    session = "".join(body for language, _, body in FENCE.findall(text) if language == "console")
     return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", session.replace("\\\n", ""), re.MULTILINE)
 
 
