@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-binaries test-rust test-python test-oldest test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -85,6 +85,13 @@ test-peers: TIMEOUT := 900
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos, PostgreSQL or an S3 server
 	$(call pytest,peer and not long)
 
+# The oldest PostgreSQL that a capture supports, and the newest.
+POSTGRES_VERSIONS := 14 18
+test-postgres: TIMEOUT := 900
+test-postgres: $(INSTALLED) peers ## run the tests of captures and sinks with the oldest and the newest PostgreSQL, from conda-forge
+	for version in $(POSTGRES_VERSIONS); do tests/install.sh postgres $$version; \
+	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
+
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
 TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
@@ -92,7 +99,7 @@ soak: TIMEOUT := 7200
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers ## run what is too long for CI: many seeds, long faults, other systems
 	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
-	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable licenses workflows || status=1; exit $$status
+	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages of test-peers with apt-get, as root; WINE=1 adds those of wheel-windows
 	tests/install.sh system $(if $(WINE),wine)

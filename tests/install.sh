@@ -4,6 +4,7 @@
 #   install.sh venv                  the virtual environment, with what builds a wheel
 #   install.sh released COMMIT FILE  the binary of an earlier commit
 #   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
+#   install.sh postgres VERSION      that version of PostgreSQL
 #   install.sh system [wine]         Debian's packages
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -79,6 +80,16 @@ peers() {
   fi
 }
 
+postgres() {
+  local folder=.venv/.postgres-$1
+  if [ -x "$folder/bin/pg_ctl" ]; then return; fi
+  if ! has micromamba; then
+    echo "postgres: PostgreSQL $1 comes from conda-forge, so install micromamba" >&2
+    exit 1
+  fi
+  micromamba create -q -y -p "$PWD/$folder" -c conda-forge "postgresql=$1" >/dev/null
+}
+
 system() {
   local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql) missing=()
   has java || packages+=(default-jdk-headless)
@@ -103,6 +114,6 @@ system() {
 }
 
 case ${1:-} in
-  venv | released | peers | system) "$@" ;;
-  *) sed -n '2,7s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
+  venv | released | peers | postgres | system) "$@" ;;
+  *) sed -n '2,8s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
 esac

@@ -30,14 +30,6 @@ jobs:
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
               make test-python PYTHON=.peers/python/bin/python
-          - name: oldest PostgreSQL
-            command: >-
-              micromamba create -q -y -p /opt/postgres -c conda-forge postgresql=14 &&
-              PG_BIN=/opt/postgres/bin PYTEST_ADDOPTS='-k postgres' make setup test-peers
-          - name: newest PostgreSQL
-            command: >-
-              micromamba create -q -y -p /opt/postgres -c conda-forge postgresql &&
-              PG_BIN=/opt/postgres/bin PYTEST_ADDOPTS='-k postgres' make setup test-peers
           # The pinned tools of the tests need Python 3.11, so the oldest Python runs a shorter program.
           - name: each Python from the oldest on
             command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl

@@ -25,9 +25,13 @@ JOBS = {
     "quix": "Quix Streams, new rows",
     "dlt": "dlt on a scan, new rows",
     "upsert": "sink with `key`",
-    "snapshot": "capture, snapshot",
+    "read": "capture, first read",
+    "same": "capture, read after a rewrite that changes no row",
+    "migrated": "capture, read after a new column with a default",
     "changes": "capture, one transaction of inserts",
 }
+# What happens to a table that a capture has read.
+MIGRATIONS = {"same": "ALTER n TYPE bigint", "migrated": "ADD tier text DEFAULT 'basic'"}
 
 
 def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
@@ -39,7 +43,7 @@ def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
         made = sl.Sink(client, name, f"rows-{count}", url, table=name, key="id" if job == "upsert" else None)
     else:
         made = sl.Capture(client, name, url, tables=[name])
-    assert made.run(until="latest").written == count
+    assert made.run(until="latest").written == (0 if job == "same" else count)
 
 
 def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
@@ -112,12 +116,15 @@ def main(count: int, runs: int, peers: str | None, only_cpu: bool, write: bool) 
             cost(sys.executable, "fill", bootstrap, "-", "-", rows)
 
         def run(job: str, rows: int) -> tuple[float, float]:
-            name, is_capture = f"t{next(numbers)}", job in ("snapshot", "changes")
+            name, is_capture = f"t{next(numbers)}", job in ("read", "changes", *MIGRATIONS)
             db.table(name, COLUMNS + ", PRIMARY KEY (id)" * (is_capture or job == "upsert"))
             if job == "changes":
                 cost(sys.executable, job, bootstrap, db.url, name, 0)
             if is_capture:
                 db(f"INSERT INTO {name} SELECT {VALUES} FROM generate_series(1, {rows}) i")
+            if job in MIGRATIONS:
+                cost(sys.executable, "read", bootstrap, db.url, name, rows)
+                db(f"ALTER TABLE {name} {MIGRATIONS[job]}")
             found = cost(str(peers) if job in ("quix", "dlt") else sys.executable, job, bootstrap, db.url, name, rows)
             assert db(f"SELECT count(*) FROM {f'{name}.' * (job == 'dlt')}{name}") == [(rows,)]
             if is_capture:

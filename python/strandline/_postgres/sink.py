@@ -228,7 +228,6 @@ class SinkRunner(DatabaseRunner):
             self._ends()
             for sentence in cautions(db, self.spec, target):
                 self.log_once(sentence, sentence)
-            self._check_chosen()
             self.note_begun()
             self._show_offsets()
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.

@@ -1,6 +1,5 @@
-"""Tables change at random while each part is killed. Afterwards the source, the topics and the copy agree."""
+"""Tables change at random, and are migrated, while each part is killed. Then the source, topics and copy agree."""
 
-import json
 import random
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import strandline as sl
 from strandline._jobs import service
 from support import soak
 from support.brokers import Broker
+from support.captures import Replay
 from support.postgres import Database
 from support.waiting import until
 
@@ -37,18 +37,6 @@ def change(db: Database, seed: int, done: threading.Event) -> None:
                             f"DELETE FROM t WHERE id = {key}",
                         ]
                         connection.execute(chance.choice(statements))
-
-
-def added_up(topic: sl.Topic) -> dict[int, object]:
-    """Return the rows that the events add up to. Each must continue the event before it."""
-    rows: dict[int, object] = {}
-    for value in topic.scan().to_pyarrow()["value"].drop_null().to_pylist():
-        event = json.loads(value)
-        key = (event["after"] or event["before"])["id"]
-        assert rows.pop(key, None) == event["before"], f"a change is missing or doubled before {event}"
-        if event["after"]:
-            rows[key] = event["after"]
-    return rows
 
 
 @pytest.mark.soak
@@ -97,11 +85,15 @@ def test_source_topics_and_copy_agree_after_kills(db: Database, tmp_path: Path, 
             writer.start()
         spawn("capture")
         first = f"{db.name}.public.t"
-        until("the snapshot has begun", lambda: first in cluster.topics() and cluster.topic(first).latest_offsets()[0])
+        until(
+            "the first read has begun", lambda: first in cluster.topics() and cluster.topic(first).latest_offsets()[0]
+        )
         kill("capture")
         spawn("sinks")
         for part in random.Random(seed).sample(["capture", "sinks", "server", "broker"], 4):
             advances()
+            # The kill may then fall into a read.
+            db("ALTER TABLE t ALTER v TYPE int USING v + (id % 10 = 0)::int")
             kill(part)
         advances()
         done.set()
@@ -114,7 +106,9 @@ def test_source_topics_and_copy_agree_after_kills(db: Database, tmp_path: Path, 
         assert service.main([str(tmp_path / "all.py"), "--until", "latest"]) == 0
         for table in ("t", "log"):
             source = db(f"SELECT id, to_json(t) FROM {table} t ORDER BY id")
-            assert added_up(cluster.topic(f"{db.name}.public.{table}")) == dict(source)
+            replay = Replay(cluster.topic(f"{db.name}.public.{table}"))
+            replay.advance()
+            assert {row["id"]: row for row in replay.rows.values()} == dict(source)
             assert db(f"SELECT id, to_json(t) FROM {table}_copy t ORDER BY id") == source
 
 

@@ -99,3 +99,11 @@ def test_a_file_whose_sink_stops_names_the_slot(
     printed = capsys.readouterr().err
     assert f"its slot {small.name} keeps all new WAL" in printed
     assert "table missing of sink 'copy' does not exist" in printed
+
+
+def test_the_timeouts_for_applications_do_not_apply_to_a_job(case: Case) -> None:
+    timeouts = ["statement_timeout", "idle_session_timeout", *["transaction_timeout"] * (case.db.version >= 17)]
+    for name in timeouts:
+        case.db(f"ALTER DATABASE {case.name} SET {name} = '1min'")
+    with case.capture()._new_runner(None).connect() as db:
+        assert {db.execute(f"SHOW {name}").fetchone() for name in timeouts} == {("0",)}
