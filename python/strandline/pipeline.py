@@ -233,12 +233,17 @@ def _columns(name: str, given: object) -> list[str]:
     return names
 
 
-def _named(inputs: Any) -> dict[str, Rows | Table | State]:
+def _is_frame(given: object) -> bool:
+    has_arrow = hasattr(given, "__arrow_c_stream__") or hasattr(given, "__arrow_c_array__")
+    return has_arrow and not isinstance(given, Topic | DataDirTopic)
+
+
+def _named(inputs: Any) -> dict[str, Any]:
     """Return the inputs by their names."""
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
-        if any(isinstance(it, State) for it in listed):
-            sentence = "inputs has a state without a name: name each input in a dict"
+        if any(isinstance(it, State) or _is_frame(it) for it in listed):
+            sentence = "inputs has a state or a frame without a name: name each input in a dict"
             raise TypeError(sentence)
         names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
         if len({*names}) < len(names):
@@ -246,11 +251,10 @@ def _named(inputs: Any) -> dict[str, Rows | Table | State]:
             raise ValueError(sentence)
         inputs = dict(zip(names, listed, strict=True))
     given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
-    if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table | State)]:
-        sentence = (
-            f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...) or state(...)"
-        )
-        raise TypeError(sentence)
+    for name, it in given.items():
+        if not isinstance(it, Rows | Table | State) and not _is_frame(it):
+            kinds = "strandline.rows(...) or table(...) or state(...), or a frame"
+            raise TypeError(f"input {name!r} is {it!r}: it must be {kinds}")
     return given
 
 
@@ -272,8 +276,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
         `window_end` of all windows of the call, also of empty ones. In SQL, a dict has a statement for each topic or
         state.
-    inputs : str, list, or dict of str to rows, table or state
-        A name or a `Topic` means `rows` of that topic. Outside a dict, an input has the name of its topic.
+    inputs : str, list, or dict of str to rows, table, state or frame
+        A name or a `Topic` means `rows` of that topic. Outside a dict, an input has the name of its topic. Each call
+        gets a frame whole.
     output : str, optional
         The topic for the results. It is created if it does not exist.
     key : str or list of str, optional
@@ -333,7 +338,7 @@ class Pipeline(BaseJob[PipelineStatus]):
     ) -> None:
         """Check the arguments; sends no request."""
         needs("pyarrow", "a pipeline", refuses_older=True)
-        from strandline._pipelines.query import Query
+        from strandline._pipelines.query import Query, to_table
 
         given = _named(inputs)
         self._spec = Spec(
@@ -342,6 +347,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             rows={name: it for name, it in given.items() if isinstance(it, Rows)},
             tables={name: it for name, it in given.items() if isinstance(it, Table)},
             states={name: it for name, it in given.items() if isinstance(it, State)},
+            frames={name: to_table(it, f"input {name!r}") for name, it in given.items() if _is_frame(it)},
             tombstones=tombstones,
             output=None if output is None else convert.topic("output", output),
             key=key,
@@ -432,7 +438,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         Parameters
         ----------
         frames : dict of str to frame
-            One for each input but a state. Its rows count as one partition, in their order. The input's `columns`
+            One for each input of a topic. Its rows count as one partition, in their order. The input's `columns`
             and `schema` apply. It has only those columns of records, such as `timestamp`, that the frame has.
         frame, check
             As in `preview`.

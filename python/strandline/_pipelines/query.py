@@ -154,7 +154,7 @@ class Query:
             if schema is not None:
                 # It raises if the schema is wrong.
                 _first_misfit(pa.table({}), schema, spec.value_format)
-        names = [*spec.rows, *spec.tables, *spec.states]
+        names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
         if isinstance(spec.query, str | dict):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
             self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
@@ -194,6 +194,7 @@ class Query:
         spec, grid = self.spec, self.spec.grid
         inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
+        inputs.update(spec.frames)
         if grid is None:
             return self._results(inputs)
         if self.wants_windows:

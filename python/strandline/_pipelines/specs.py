@@ -172,6 +172,8 @@ class Spec:
     sessions: Sessions | None = None
     overlap: int = 0
     output_schema: Any = None
+    # The inputs that are frames, which each call gets whole.
+    frames: dict[str, pa.Table] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
