@@ -36,7 +36,12 @@ FIRST = (
         "peers/security/test_delegation_tokens.py",
         "peers/security/test_kerberos.py",
     ),
-    ("peers/storage/test_tiered.py", "peers/storage/test_store_faults.py", "peers/storage/test_iceberg_store.py"),
+    (
+        "peers/storage/test_tiered.py",
+        "peers/storage/test_store_faults.py",
+        "peers/storage/test_iceberg_store.py",
+        "peers/storage/test_export_store.py",
+    ),
     ("peers/cluster/test_apart.py",),
     ("peers/cluster/test_procedures.py",),
     ("soak/test_upgrade.py",),

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
@@ -147,7 +148,7 @@ class Sink(BaseJob[PipelineStatus]):
         topic: TopicName,
         url: str,
         *,
-        table: str,
+        table: str = "",
         key: str | Sequence[str] | None = None,
         columns: Sequence[str] | Mapping[str, str] | None = None,
         key_format: KeyReading = "auto",
@@ -157,6 +158,11 @@ class Sink(BaseJob[PipelineStatus]):
         batch_rows: int = 250_000,
     ) -> None:
         """Check the arguments; sends no request."""
+        if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
+            advice = f"export({name!r}, topic, {str(url)!r}) writes Parquet files or a Delta table there"
+            raise ValueError(f"sink {name!r}: {url} is no database: {advice}")
+        if not table:
+            raise TypeError(f"sink {name!r} needs table=, the table of the database that it writes")
         _check_libraries("a sink")
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _listed(columns)}

@@ -1,0 +1,124 @@
+"""The description of an export, and its state."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from strandline._jobs.identity import JobId
+from strandline._jobs.log import State, StateFormat
+
+# The columns that the reader adds to each row. Fields may begin with underscores, so the prefix is a control code.
+OWN = "\x1f"
+PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
+
+
+@dataclass(frozen=True)
+class TimePart:
+    """The day or the hour of a column in UTC, for `partition_by`; created by `day` and `hour`."""
+
+    column: str
+    unit: Literal["day", "hour"]
+
+    @property
+    def name(self) -> str:
+        """The name of the column that it adds, such as `at_day`."""
+        return f"{self.column}_{self.unit}"
+
+
+@dataclass(frozen=True)
+class ExportSpec:
+    """An export."""
+
+    name: str
+    topic: str
+    # The URL of a cloud, or the absolute path of a folder.
+    target: str
+    format: str
+    partition_by: list[str | TimePart]
+    key: list[str]
+    # In seconds.
+    every: float
+    start: Any
+    errors: str
+    partitions: list[int] | None
+    columns: list[str] | dict[str, str] | None
+    key_format: str
+    value_format: str
+    schema: Any
+    storage_options: dict[str, str] = field(repr=False)
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work together."""
+        self.job.check_name()
+        problems = [
+            (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
+            (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
+            (bool(self.key) and self.format != "delta", 'key needs format="delta", because files cannot be merged'),
+            (self.every <= 0, f"every is {self.every:g} s: it must be more than 0"),
+            (self.columns is not None and not self.columns, "columns must name at least one column"),
+            (len({*self.folder_names}) < len(self.folder_names), "partition_by names a column twice"),
+            (bool(self.storage_options) and not self.is_in_cloud, "storage_options need a URL as the target"),
+        ]
+        for is_wrong, sentence in problems:
+            if is_wrong:
+                raise ValueError(f"{self.job.title}: {sentence}")
+
+    @property
+    def job(self) -> JobId:
+        """Its kind and its name."""
+        return JobId("export", self.name)
+
+    @property
+    def is_in_cloud(self) -> bool:
+        """Whether the target is in an object store."""
+        return "://" in self.target
+
+    @property
+    def folder_names(self) -> list[str]:
+        """The columns whose values name the folders."""
+        return [it if isinstance(it, str) else it.name for it in self.partition_by]
+
+    @property
+    def rejected_topic(self) -> str:
+        """The topic for the records that do not fit."""
+        return f"{self.name}-rejected"
+
+    def settings(self) -> dict[str, Any]:
+        """Return what decides which rows are in which file. It must not change while a state exists."""
+        return {"topic": self.topic, "format": self.format, "partition_by": self.folder_names, "key": self.key}
+
+
+class ExportState(State, total=False):
+    """The state of an export. Its offsets are by partition. A reset writes a state without any of these fields."""
+
+    settings: dict[str, Any]
+    target: str
+    # The id of the topic, as `Lineage.saved_id` spells it.
+    id: str
+    # Where a target without rows begins.
+    first: dict[str, int]
+    # The offsets after the last step. Its rejected records were committed with them, and its rows are written next.
+    offsets: dict[str, int]
+    # The number of that step, and its first offsets for as long as its rows may be incomplete.
+    step: int
+    unfinished: dict[str, int] | None
+    # The columns that were written so far, as a schema in Arrow's format and in Base64.
+    fields: str | None
+    # The format that the records have decided in place of "auto".
+    value_format: str | None
+    # A time, in seconds since 1970, at which the topic had no record after the offsets.
+    unread_since: float
+
+
+FORMAT = StateFormat[ExportState]("export-1")
+
+
+def to_saved(offsets: dict[int, int]) -> dict[str, int]:
+    """Return offsets as a state has them."""
+    return {str(partition): offset for partition, offset in offsets.items()}
+
+
+def from_saved(offsets: dict[str, int]) -> dict[int, int]:
+    """Return the offsets of a state."""
+    return {int(partition): offset for partition, offset in offsets.items()}

@@ -1,0 +1,35 @@
+"""Selects single records of a scan by their positions."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow.compute as pc
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import pyarrow as pa
+
+    from strandline._strandline import NativeScan
+
+
+def runs(partitions: pa.ChunkedArray) -> Iterator[tuple[int, int, int]]:
+    """Yield each partition of a sorted column, its first row, and the row after its last."""
+    encoded = pc.run_end_encode(partitions.combine_chunks())
+    start = 0
+    for partition, end in zip(encoded.values.to_pylist(), encoded.run_ends.to_pylist(), strict=True):
+        yield partition, start, end
+        start = end
+
+
+def selected(records: NativeScan, partitions: pa.ChunkedArray, offsets: pa.ChunkedArray) -> NativeScan:
+    """Return only the records at these positions, which are in the order of partitions and offsets."""
+    numbers = offsets.combine_chunks()
+    kept = {}
+    ranges = []
+    for partition, start, end in runs(partitions):
+        part = numbers[start:end]
+        kept[partition] = part.buffers()[1].slice(8 * part.offset, 8 * len(part)).to_pybytes()
+        ranges.append((partition, part[0].as_py(), part[-1].as_py() + 1))
+    return records.within(ranges).keeping(kept)

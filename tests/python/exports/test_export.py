@@ -1,0 +1,260 @@
+"""The rows, the columns and the folders that an export writes."""
+
+import datetime as dt
+import json
+import os
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pyarrow.dataset
+import pytest
+
+import strandline as sl
+from strandline._exports import files as export_files
+from support.lakes import Lake
+from support.pipelines import CrashError, settle
+from support.waiting import until
+
+TEXTS = ["a/b", "..", ".", "a=b%20c+", "NULL", "null", "Grüße 東京", " x\n", "*?[]", "C:\\x", "'\"", "A", "a", None]
+
+
+@dataclass
+class Sale:
+    n: int
+    day: dt.date
+    tip: float | None = None
+
+
+def test_three_readers_get_the_declared_types_and_the_folders(files: Lake) -> None:
+    files.send([{"n": n, "day": f"2026-01-0{1 + n % 2}", "tip": 2, "other": "x"} for n in range(4)] + [None])
+    assert files.run(schema=Sale, partition_by="day")[:3] == (5, 4, 0)
+    assert [path.parent.name for path in files.paths()] == ["day=2026-01-01", "day=2026-01-02"]
+    expected = [(n, 2.0, dt.date(2026, 1, 1 + n % 2)) for n in range(4)]
+    assert duckdb.sql(f"FROM '{files.target}/*/*.parquet' ORDER BY n").fetchall() == expected
+    assert pl.read_parquet(files.target).sort("n").rows() == expected
+    assert pyarrow.dataset.dataset(files.target).schema == pa.schema({"n": pa.int64(), "tip": pa.float64()})
+    assert sorted(pd.read_parquet(files.target)["n"]) == [0, 1, 2, 3]
+
+
+def test_only_committed_records_are_rows(lake: Lake) -> None:
+    with lake.cluster.producer(transactional_id=f"{lake.name}-shop") as producer:
+        with pytest.raises(CrashError), producer.transaction():  # noqa: PT012
+            producer.send(lake.topic, {"n": -1}).result()
+            raise CrashError
+        settle(lake.cluster, f"{lake.name}-shop")
+    assert lake.run().written == 0
+    lake.send(range(3))
+    assert lake.run().written == 3
+    assert lake.run().written == 0
+    assert lake.column() == [0, 1, 2]
+    assert lake.export().status().lag == 0
+
+
+def test_any_text_is_safe_as_the_name_of_a_folder(lake: Lake) -> None:
+    texts = TEXTS + [""] * (lake.format == "parquet")
+    lake.send({"n": n, "shop": text} for n, text in enumerate(texts))
+    lake.run(schema={"n": pa.int64(), "shop": pa.string()}, partition_by="shop")
+    assert lake.rows().sort_by("n")["shop"].to_pylist() == texts
+    assert {path.parent.parent for path in lake.paths()} == {lake.target}
+    if lake.format == "parquet":
+        assert pl.read_parquet(lake.target).sort("n")["shop"].to_list() == texts
+        by_pyarrow = pyarrow.dataset.dataset(lake.target, partitioning="hive").to_table()
+        assert by_pyarrow.sort_by("n")["shop"].to_pylist() == texts
+
+
+def test_a_text_that_no_folder_can_have_does_not_fit(lake: Lake) -> None:
+    misfits = ["x" * 300, "__HIVE_DEFAULT_PARTITION__"] + [""] * (lake.format == "delta")
+    lake.send({"n": 1, "shop": text} for text in ["fine", *misfits])
+    status = lake.run(schema={"n": pa.int64(), "shop": pa.string()}, partition_by="shop", errors="reject")
+    assert (status.written, status.rejected) == (1, len(misfits))
+
+
+def test_days_and_hours_are_those_of_utc(lake: Lake) -> None:
+    lake.send([{"n": 1, "at": "2026-03-01T00:30:00+02:00"}, {"n": 2}], timestamp=dt.datetime.now(dt.timezone.utc))
+    schema = {"n": pa.int64(), "at": pa.timestamp("ms", "Europe/Berlin")}
+    lake.run(schema=schema, partition_by=[sl.day("at"), sl.hour("at"), sl.day("timestamp")])
+    folders = [path.relative_to(lake.target).parts[:3] for path in lake.paths()]
+    assert folders[0][:2] == ("at_day=2026-02-28", "at_hour=2026-02-28-22")
+    assert folders[1][:2] == ("at_day=__HIVE_DEFAULT_PARTITION__", "at_hour=__HIVE_DEFAULT_PARTITION__")
+    assert folders[0][2].startswith("timestamp_day=20")
+
+
+def test_columns_choose_fields_and_parts_of_the_record(lake: Lake) -> None:
+    lake.send([{"n": 5, "offset": "own"}], key="k")
+    schema = {"n": pa.int64(), "offset": pa.string()}
+    lake.run(schema=schema, columns={"id": "key", "at": "offset", "own": "value.offset"})
+    assert lake.rows().to_pylist() == [{"id": "k", "at": 0, "own": "own"}]
+
+
+def test_a_field_keeps_the_name_of_a_column_of_the_record(lake: Lake) -> None:
+    lake.send([{"timestamp": 1, "key": 2, "error": 3, "value": 4}])
+    lake.run(schema=dict.fromkeys(["timestamp", "key", "error", "value"], pa.int64()))
+    assert lake.rows().to_pylist() == [{"timestamp": 1, "key": 2, "error": 3, "value": 4}]
+
+
+def test_nothing_is_inferred(lake: Lake) -> None:
+    assert lake.run(schema=None).written == 0
+    lake.send([1])
+    for value_format in ("auto", "json", "debezium"):
+        with pytest.raises(sl.JobError, match="an export infers none: declare schema="):
+            lake.run(schema=None, value_format=value_format)
+    lake.run(schema=None, value_format="text")
+    assert lake.column("value") == ['{"n":1}']
+
+
+@pytest.mark.parametrize("value_format", ["avro", "protobuf"])
+def test_a_new_optional_field_in_the_registry_is_a_new_column(lake: Lake, value_format: str) -> None:
+    first = pa.schema({"n": pa.int64()})
+    second = pa.schema({"n": pa.int64(), "tip": pa.float64()})
+    lake.send([1], value_format=value_format, schema=first)
+    lake.run(schema=None)
+    lake.send([{"n": 2, "tip": 0.5}], value_format=value_format, schema=second)
+    lake.run(schema=None)
+    lake.send([None, "junk"], key="k")
+    assert lake.run(schema=None, errors="reject").rejected == 1
+    lake.send([3], value_format=value_format, schema=first)
+    lake.run(schema=None)
+    assert lake.rows().sort_by("n").to_pydict() == {"n": [1, 2, 3], "tip": [None, 0.5, None]}
+
+
+def test_a_declared_schema_reads_avro_and_may_gain_fields_but_change_no_type(lake: Lake) -> None:
+    written = pa.schema({"n": pa.int64(), "at": pa.struct({"x": pa.int64(), "y": pa.int64()})})
+    lake.send([{"n": 1, "at": {"x": 1, "y": 2}}], value_format="avro", schema=written)
+    with pytest.warns(UserWarning, match=r"fields without a column.* at\.y"):
+        lake.run(schema={"n": pa.int64(), "at": pa.struct({"x": pa.int64()})})
+    lake.send([{"n": 2, "at": {"x": 3, "y": 4}}], value_format="avro", schema=written)
+    with pytest.raises(sl.JobError, match="column 'n' was written as int64, and has the type double"):
+        lake.run(schema={"n": pa.float64()})
+    lake.run(schema=written)
+    assert lake.rows().sort_by("n")["at"].to_pylist() == [{"x": 1, "y": None}, {"x": 3, "y": 4}]
+
+
+def test_a_record_that_does_not_fit_stops_it_or_is_rejected(lake: Lake) -> None:
+    lake.send([1, {"n": "two"}, b"\xff"], partition=0, key="k")
+    with pytest.raises(sl.JobError, match=rf'the record at offset 1 of {lake.topic.name}-0, .* errors="reject"'):
+        lake.run()
+    assert lake.column() == []
+    assert lake.run(errors="reject")[:3] == (3, 1, 2)
+    rejected = lake.cluster.topic(f"{lake.name}-rejected").to_pyarrow(columns=["value"])["value"].to_pylist()
+    found = [(it["offset"], it["key"], it["value"]) for it in map(json.loads, rejected)]
+    assert found == [(1, "k", '{"n":"two"}'), (2, "k", "\\xff")]
+
+
+def test_records_that_were_deleted_before_their_export_stop_it(lake: Lake) -> None:
+    lake.send([1, 2], partition=0)
+    lake.run()
+    lake.cluster.admin().delete_records({(lake.topic.name, 0): 2})
+    lake.send([3, 4], partition=0)
+    lake.cluster.admin().delete_records({(lake.topic.name, 0): 3})
+    with pytest.raises(
+        sl.JobError, match=f"has deleted offsets 2 to 2 of {lake.topic.name}-0 before they were exported"
+    ):
+        lake.run()
+
+
+def test_a_later_partition_is_exported_from_its_beginning(lake: Lake) -> None:
+    lake.send([1])
+    lake.run(start="latest")
+    lake.send([2])
+    lake.cluster.admin().create_partitions(lake.topic, 3)
+    lake.send([3], partition=2)
+    lake.run(start="latest")
+    assert lake.column() == [2, 3]
+
+
+def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    lake.send(range(4))
+    with lake.export(every="1h").start() as live:
+        until("it has seen the records", lambda: live.status().lag == 4)
+        assert lake.paths() == []
+        monkeypatch.setattr("strandline._exports.reader.BATCH_ROWS", 3)
+        monkeypatch.setattr("strandline._exports.reader.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline._exports.runner.STEP_BYTES", 1)
+        until("it has written them", lambda: live.status().written == 4)
+    assert len(lake.paths()) == 2
+    monkeypatch.undo()
+    with lake.export(every="30ms").start() as live:
+        lake.send([4])
+        until("it has written the record", lambda: live.status().written == 1)
+    assert lake.column() == [0, 1, 2, 3, 4]
+
+
+def test_a_file_has_a_hidden_name_where_it_cannot_have_none(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(export_files, "_has_linked", lambda *_: False)
+    files.target.mkdir()
+    (files.target / f".{files.name}-0000000001.parquet.1.part").write_text("left by a kill")
+    files.send([1])
+    files.run()
+    assert [path.name for path in files.target.iterdir()] == [f"{files.name}-0000000001.parquet"]
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ({"format": "csv"}, 'it must be "parquet" or "delta"'),
+        ({"key": "n"}, 'key needs format="delta"'),
+        ({"errors": "null"}, 'it must be "raise" or "reject"'),
+        ({"storage_options": {"aws_region": "x"}}, "storage_options need a URL"),
+        ({"partition_by": "dy"}, "partition_by names 'dy', but the columns are n"),
+        ({"partition_by": "n"}, "at least one must remain"),
+        ({"partition_by": sl.day("n")}, "declare it as a timestamp"),
+    ],
+)
+def test_a_wrong_argument_is_named(files: Lake, options: dict[str, Any], sentence: str) -> None:
+    files.send([1])
+    with pytest.raises((ValueError, sl.JobError), match=sentence):
+        files.run(**options)
+    files.run()
+    assert files.column() == [1]
+
+
+def test_a_wrong_target_is_named(lake: Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    lake.send([1])
+    (tmp_path / "file").write_text("")
+    for lake.target, sentence in [
+        ("s3://bucket/lake", "needs keys"),
+        ("ftp://host/lake", "is not the URL of an object store"),
+        (tmp_path / "file" / "lake", "cannot use .*lake"),
+    ]:
+        with pytest.raises(sl.JobError, match=sentence):
+            lake.run()
+
+
+@pytest.mark.parametrize("target", ["lake/sales", "./sales", "s3://shop/sales"])
+def test_a_sink_to_a_folder_points_to_export(cluster: sl.Cluster, target: Any) -> None:
+    with pytest.raises(ValueError, match=r"is no database: export\("):
+        cluster.sink("s", "sales", target)  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize("kind", [pa.timestamp("ns"), pa.time64("us"), pa.list_(pa.timestamp("ns", "UTC"))])
+def test_delta_refuses_a_type_that_it_cannot_keep(table: Lake, kind: pa.DataType) -> None:
+    table.send([1])
+    with pytest.raises(sl.JobError, match=r"column 'at' has the type .*, which Delta cannot keep"):
+        table.run(schema={"n": pa.int64(), "at": kind})
+
+
+def test_delta_keeps_each_value_of_the_other_types(table: Lake) -> None:
+    row = {
+        "big": 2**64 - 1,
+        "small": 255,
+        "local": dt.datetime(2026, 1, 2, 3, 4, 5, 6000),
+        "at": dt.datetime(2026, 1, 2, 3, 4, 5, 6, dt.timezone.utc),
+        "price": Decimal("12345678901234567890.12"),
+        "bytes": b"\x00\xff",
+        "tags": [("a", [1, None])],
+    }
+    kinds = [pa.uint64(), pa.uint8(), pa.timestamp("ms"), pa.timestamp("us", "UTC"), pa.decimal128(22, 2), pa.binary()]
+    schema = pa.schema(zip(row, [*kinds, pa.map_(pa.string(), pa.list_(pa.int32()))], strict=True))
+    for _ in range(2):
+        with table.cluster.producer() as producer:
+            producer.send_table(table.topic, pa.Table.from_pylist([row], schema))
+        table.run(schema=schema)
+    assert table.rows().to_pylist() == [row, row]

@@ -1,0 +1,113 @@
+"""With a key, a Delta table has the last record of each key."""
+
+import datetime as dt
+import random
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.lakes import Lake, delta_rows
+from support.views import put
+from support.waiting import until
+
+PRICES: dict[str, Any] = {"schema": {"id": pa.int64(), "price": pa.int64()}, "key": "id"}
+
+
+def test_a_table_equals_the_last_record_of_each_key(table: Lake) -> None:
+    chance = random.Random(3)
+    expected = {}
+    for _ in range(4):
+        with table.cluster.producer() as producer:
+            for _ in range(15):
+                id = chance.randrange(8)
+                expected[id] = None if chance.random() < 0.3 else {"id": id, "price": chance.randrange(99)}
+                producer.send(table.topic, expected[id], key=chance.choice([str(id), {"id": id}]), partition=id % 2)
+        table.run(**PRICES)
+        assert table.rows().sort_by("id").to_pylist() == [row for _, row in sorted(expected.items()) if row]
+
+
+def test_a_view_with_null_and_dates_in_its_key_becomes_a_table(tmp_path: Path) -> None:
+    query = 'SELECT shop AS "the Shop", day::DATE AS day, sum(n) AS total FROM latest.sales GROUP BY ALL'
+    schema = {"the Shop": pa.string(), "day": pa.date32(), "total": pa.int64()}
+    with sl.Cluster() as cluster:
+        view = cluster.view("totals", query, key=["the Shop", "day"])
+        options: dict[str, Any] = {"schema": schema, "key": ["the Shop", "day"], "partition_by": "day"}
+        export = cluster.export("lake", "totals", tmp_path, format="delta", **options)
+        sale = {"shop": None, "day": "2026-01-01", "n": 1}
+        for change in [{1: sale, 2: {**sale, "shop": "a"}}, {3: sale}, {2: None}, {1: None, 3: {**sale, "shop": "b"}}]:
+            put(cluster, "sales", change)
+            view.run(until="latest")
+            export.run(until="latest")
+            found = delta_rows(tmp_path).select(list(schema)).to_pylist()
+            assert {tuple(row.values()) for row in found} == set(cluster.sql(query).fetchall())
+            assert len(found) == len(cluster.sql(query).fetchall())
+    assert found == [{"the Shop": "b", "day": dt.date(2026, 1, 1), "total": 1}]
+
+
+def test_the_events_of_a_database_become_its_table(table: Lake) -> None:
+    def event(op: str, id: int, price: int) -> dict[str, Any]:
+        row = {"id": id, "price": price, "op": "own"}
+        return {"before": row if op == "d" else None, "after": None if op == "d" else row, "op": op, "source": {}}
+
+    options: dict[str, Any] = {
+        "schema": {**PRICES["schema"], "op": pa.string()},
+        "key": "id",
+        "value_format": "debezium",
+    }
+    table.send([event("r", 1, 5), event("c", 2, 6), event("c", 3, 7)], partition=0)
+    table.run(**options)
+    table.send([event("u", 1, 50), event("d", 2, 6)], partition=0)
+    table.send(["null"], partition=0, key={"id": 3})
+    table.run(**options)
+    assert table.rows().to_pylist() == [{"id": 1, "price": 50, "op": "own"}]
+
+
+def test_a_merge_without_changes_and_a_new_column_are_saved(table: Lake) -> None:
+    table.send([{"id": 1, "price": 5}])
+    table.run(**PRICES)
+    table.send([None], key="7")
+    table.run(**PRICES)
+    assert table.export(**PRICES).status().lag == 0
+    table.send([{"id": 2, "price": 6, "tip": 1}])
+    table.run(schema={**PRICES["schema"], "tip": pa.int64()}, key="id")
+    assert table.rows().sort_by("id")["tip"].to_pylist() == [None, 1]
+
+
+def test_a_tombstone_whose_key_does_not_fit_is_no_silent_loss(table: Lake) -> None:
+    table.send([{"id": 1, "price": 5}, {"id": 2, "price": 5}])
+    table.run(**PRICES)
+    table.send([None], key=(1).to_bytes(8, "big"))
+    with pytest.raises(sl.JobError, match="it is a tombstone whose key has no value for id: name its key_format"):
+        table.run(**PRICES)
+    table.run(**PRICES, key_format="int64")
+    assert table.column("id") == [2]
+
+
+def test_a_tombstone_that_compaction_has_removed_stops_it(tmp_path: Path) -> None:
+    with sl.Cluster(clock="manual") as cluster:
+        configs = {
+            "cleanup.policy": "compact",
+            "delete.retention.ms": 1,
+            "segment.ms": 1000,
+            "min.cleanable.dirty.ratio": 0,
+        }
+        prices = cluster.create_topic("prices", config=configs)
+        export = cluster.export("lake", prices, tmp_path, format="delta", **PRICES)
+        put(cluster, "prices", {1: {"id": 1, "price": 5}})
+        export.run(until="latest")
+        put(cluster, "prices", {1: None})
+
+        def is_compacted() -> bool:
+            cluster.clock.advance("20s")
+            put(cluster, "prices", {2: {"id": 2, "price": 5}})
+            return b"1" not in prices.to_pyarrow(columns=["key"])["key"].to_pylist()
+
+        until("the tombstone is gone", is_compacted)
+        with pytest.raises(sl.JobError, match="compaction may have removed tombstones"):
+            export.run(until="latest")
+        export.reset(clear=True)
+        export.run(until="latest")
+        assert delta_rows(tmp_path)["id"].to_pylist() == [2]
