@@ -48,9 +48,11 @@ nav:
           - schemas.md
       - Process:
           - query.md
+          - views.md
           - pipelines.md
           - joins.md
           - features.md
+          - export.md
           - pipeline-service.md
           - postgres-capture.md
           - postgres-sink.md
@@ -101,7 +103,10 @@ nav:
       - Rules by feature:
           - reference/clients.md
           - reference/queues.md
+          - reference/jobs.md
+          - reference/views.md
           - reference/pipelines.md
+          - reference/exports.md
           - reference/postgres.md
           - reference/schemas.md
           - reference/iceberg.md
@@ -144,6 +149,7 @@ nav:
           - Hits: reference/python/hits.md
           - Differences: reference/python/differences.md
           - Disk: reference/python/disk.md
+          - Export: reference/python/export.md
           - Group: reference/python/group.md
           - Job: reference/python/job.md
           - JobStatus: reference/python/job-status.md
@@ -167,6 +173,8 @@ nav:
           - Stream: reference/python/stream.md
           - Topic: reference/python/topic.md
           - Transaction: reference/python/transaction.md
+          - View: reference/python/view.md
+          - ViewRun: reference/python/view-run.md
   - Project:
       - benchmarks.md
       - releases.md

@@ -74,17 +74,21 @@ from strandline.types import TopicPartition, Worked
 if TYPE_CHECKING:
     from strandline._jobs.run import Run
     from strandline._jobs.status import JobStatus
+    from strandline.export import Export, day, hour
     from strandline.mirror import Mirror, MirrorStatus
     from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
+    from strandline.view import View, ViewRun
 else:
     # The modules of jobs, with their names.
     _JOBS = {
         "_jobs.run": ("Run",),
         "_jobs.status": ("JobStatus",),
+        "export": ("Export", "day", "hour"),
         "mirror": ("Mirror", "MirrorStatus"),
         "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
+        "view": ("View", "ViewRun"),
     }
 
     def __getattr__(name: str) -> object:
@@ -123,6 +127,7 @@ __all__ = [
     "Delivery",
     "Differences",
     "Disk",
+    "Export",
     "Group",
     "Hits",
     "Job",
@@ -153,11 +158,15 @@ __all__ = [
     "Topic",
     "TopicPartition",
     "Transaction",
+    "View",
+    "ViewRun",
     "Worked",
     "__version__",
     "committed",
     "connect",
+    "day",
     "errors",
+    "hour",
     "merge",
     "open_log",
     "rows",

@@ -27,6 +27,7 @@ import polars
 import pyarrow
 from typing_extensions import Self, Unpack, disjoint_base
 
+from strandline.export import Export
 from strandline.group import Group
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
@@ -72,6 +73,7 @@ from strandline.typing import (
     ConfigValue,
     Dataclass,
     Duration,
+    ExportOptions,
     Headers,
     KeyReading,
     Mask,
@@ -102,6 +104,7 @@ from strandline.typing import (
     ValueFormat,
     ValueReading,
 )
+from strandline.view import View
 
 __all__ = [
     "Admin",
@@ -127,6 +130,7 @@ __all__ = [
     "NativeBatches",
     "NativeJobs",
     "NativeMirror",
+    "NativeObjects",
     "NativeQueue",
     "NativeScan",
     "NativeSearch",
@@ -146,6 +150,7 @@ __all__ = [
     "_error_table",
     "_first_misfit",
     "_join_types",
+    "_json_rows",
     "_json_texts",
     "_monotonic",
     "_read_image_variables",
@@ -266,6 +271,7 @@ def _read_image_variables(
     variables: dict[str, str],
 ) -> tuple[list[tuple[str, str]], list[tuple[str, int, dict[str, str]]]]: ...
 def _join_types(types: bytes) -> bytes | None: ...
+def _json_rows(table: ArrowStream) -> NativeBatch: ...
 def _first_misfit(table: ArrowStream, schema: Schema, format: str | None) -> tuple[int, str] | None: ...
 def _json_texts(cells: list[Any], style: str, allow_nan: bool) -> list[str | None]: ...
 
@@ -526,6 +532,55 @@ class _Connected:
         -------
         Pipeline
             It has `preview`, `run`, `start` and `reset`.
+        """
+    def view(
+        self,
+        name: str,
+        query: str,
+        *,
+        key: str | Sequence[str] | None = None,
+        by: str | Sequence[str] | None = None,
+        every: Duration | None = None,
+        start: Position | None = None,
+        parse_dates: bool = False,
+        value_format: ValueFormat = "json",
+        **tables: Any,
+    ) -> View:
+        """Create a view: the result of an SQL query, kept up to date in a topic. It sends no request yet.
+
+        Parameters
+        ----------
+        name : str
+            The topic of the result, which `sql` reads as `views.NAME`.
+        query : str
+            Any query that `sql` takes.
+        key, by, every, start, parse_dates, value_format, **tables
+            See `View`. `key` names the columns that identify a row of the result.
+
+        Returns
+        -------
+        View
+            It has `run`, `start` and `status`.
+        """
+    def export(self, name: str, topic: TopicName, target: PathName, **options: Unpack[ExportOptions]) -> Export:
+        """Create an export: the records of a topic, written to Parquet files or a Delta table exactly once.
+
+        It sends no request yet.
+
+        Parameters
+        ----------
+        name : str
+            An export continues where the last one of this name has stopped.
+        topic : str or Topic
+        target : path-like
+            A folder, or the URL of one in S3, GCS or Azure.
+        **options
+            `format`, `schema`, `partition_by`, `every`, `key` and the other keywords of `Export`.
+
+        Returns
+        -------
+        Export
+            It has `run`, `start`, `status` and `reset`.
         """
     def capture(self, name: str, url: str, **options: Unpack[CaptureOptions]) -> Capture:
         """Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
@@ -5223,6 +5278,12 @@ class NativeScan:
         """Return the same scan without these of its columns. Fields that only later records have still become columns."""
     def continued(self) -> NativeScan:
         """Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them."""
+    def keeping(self, offsets: dict[int, bytes]) -> NativeScan:
+        """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian."""
+    def over(self, records: NativeScan, more: Sequence[tuple[str, str]]) -> NativeScan:
+        """Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
+        the record that this scan lacks: the name and the content of each.
+        """
     def records(self) -> NativeScan:
         """Return the same rows with only their partition, offset and timestamp."""
     def commit(self, offsets: dict[int, int]) -> None:
@@ -5272,6 +5333,17 @@ class NativeScan:
     @staticmethod
     def restore(state: dict[str, Any]) -> NativeScan:
         """Restore a scan from the result of `state`."""
+
+@final
+class NativeObjects:
+    """A folder in S3, GCS or Azure. A request that may succeed later raises `ConnectionError`."""
+    def __new__(cls, url: str, options: dict[str, str]) -> Self: ...
+    def names(self) -> list[str]:
+        """Return the names of the objects in the folder and below it, relative to the folder."""
+    def put(self, name: str, content: bytes) -> None:
+        """Store an object, which becomes visible only when it is complete."""
+    def delete(self, name: str) -> None:
+        """Delete an object."""
 
 @final
 class NativeSearch:
@@ -5388,6 +5460,9 @@ class NativeBatches:
     @property
     def outgrown(self) -> bool:
         """Whether the batches ended because the scan must be `widened`."""
+    @property
+    def has_gaps(self) -> bool:
+        """Whether compaction has removed an offset that was read."""
     @property
     def left_out(self) -> list[str]:
         """The fields without a column in the batches so far."""

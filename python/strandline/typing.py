@@ -13,6 +13,7 @@ from ssl import SSLContext
 from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, TypedDict
 from zoneinfo import ZoneInfo
 
+from strandline._exports.specs import TimePart
 from strandline._pipelines.specs import Rows, Sessions, State, Table
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Committed
@@ -210,8 +211,8 @@ class ArrowArray(Protocol):
 FrameKind: TypeAlias = Literal["polars", "pandas", "pyarrow"]
 """The library whose frame is returned."""
 
-Input: TypeAlias = Rows | Table | State | TopicName
-"""An input of a pipeline: the result of `rows`, `table` or `state`, or a topic, which means its `rows`."""
+Input: TypeAlias = Rows | Table | State | TopicName | ArrowStream
+"""An input of a pipeline: the result of `rows`, `table` or `state`, a frame, or a topic, which means its `rows`."""
 
 
 class _Inputs(TypedDict):
@@ -267,6 +268,23 @@ class SinkOptions(_Target, total=False):
     batch_rows: int
 
 
+class ExportOptions(TypedDict, total=False):
+    """The keywords of `Export`."""
+
+    format: Literal["parquet", "delta"]
+    schema: ReadSchema | None
+    partition_by: str | TimePart | Sequence[str | TimePart] | None
+    key: str | Sequence[str] | None
+    every: Duration
+    start: Position
+    errors: Literal["raise", "reject"]
+    columns: Sequence[str] | Mapping[str, str] | None
+    partitions: Numbers | None
+    key_format: KeyReading
+    value_format: ValueReading
+    storage_options: Mapping[str, object] | None
+
+
 class MirrorOptions(TypedDict, total=False):
     """The keywords of `Mirror`."""
 
@@ -291,6 +309,7 @@ __all__ = [
     "Configs",
     "Dataclass",
     "Duration",
+    "ExportOptions",
     "Format",
     "FrameKind",
     "Headers",

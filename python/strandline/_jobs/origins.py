@@ -57,6 +57,10 @@ class Lineage:
         """What a job saves with its positions in this topic."""
         return self.own_id if len(self.ids) == 1 else f"{self.ids[0]}/{self.own_id}"
 
+    def is_own(self, saved_id: str | None) -> bool:
+        """Return whether an id was saved in this very topic, so that no move lies between."""
+        return saved_id is None or saved_id.rpartition("/")[2] == self.own_id
+
     def continues(self, saved_id: str | None) -> bool:
         """Return whether positions that were saved with this id belong to the topic. `None` fits any topic."""
         return saved_id is None or saved_id.partition("/")[0] in self.ids

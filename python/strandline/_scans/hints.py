@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._scans import syntax
@@ -28,6 +30,15 @@ _SELECTING = ("select", "from", "with")
 Name = syntax.Name
 # The positions of the subqueries around a token.
 _Scope = tuple[int, ...]
+
+
+def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
+    """Warn of each column of these scans that has times as text, and that a query compares with a constant text."""
+    values = params.values() if isinstance(params, Mapping) else params or ()
+    compared = compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
+    for scan in scans:
+        for column in unparsed_dates(scan, compared):
+            warnings.warn(compared_as_text(column, scan.topic), stacklevel=3)
 
 
 def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -> set[Name]:

@@ -89,6 +89,15 @@ def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
     return scan if len(chosen) == len(scan.columns) else scan.select(chosen)
 
 
+def for_names(scan: NativeScan, wanted: Collection[str] | None) -> NativeScan:
+    """Return the scan with the columns that have these names in SQL, in lower case, but at least one. `None` is all."""
+    names = [name for name, _ in scan.columns]
+    # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
+    if wanted is None or len({name.lower() for name in names}) < len(names):
+        return scan
+    return only(scan, [name for name in names if name.lower() in wanted] or names[:1])
+
+
 def schema(scan: NativeScan, views: bool = False) -> pyarrow.Schema:
     """Return the schema of the batches."""
     found: pyarrow.Schema = needs("pyarrow", "Scan.schema").schema(Exported(scan, views))

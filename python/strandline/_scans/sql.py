@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import json
 import os
 import sys
@@ -13,14 +12,13 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
-from strandline._scans import hints, latest, reading, syntax
+from strandline._scans import hints, job_tables, latest, names, reading, syntax
 from strandline._scans.narrowing import Narrowing
 from strandline._strandline import DataDirTopic, Topic, connect, open_log
-from strandline.errors import UnknownTopicOrPartitionError
 from strandline.scan import Scan
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterator
     from pathlib import Path
 
     from strandline._scans.syntax import Name
@@ -56,31 +54,20 @@ def sql(
         # Only temporary views belong to one connection. Schemas and tables must not be seen by other queries.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
-    tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
-    topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
-    known = client.topics(internal=True)
     if _shows_tables(read):
         query = _with_listing(duckdb, query)
-        tables[_LISTING,] = _listing({*client.topics(), *given})
-    for name in read.tables:
-        key = tuple(part.lower() for part in name)
-        if isinstance(table := tables.get(key), Topic | DataDirTopic):
-            topics[key] = table, False
-        elif key in tables:
-            continue
-        elif found := _topic(name, known):
-            if key in topics and topics[key][0].name != found[0]:
-                raise ValueError(
-                    f"DuckDB ignores case, so topics {topics[key][0].name} and {found[0]} are one table: pass one by "
-                    f"another name, as in sql(query, other=client.topic({found[0]!r}))"
-                )
-            topics[key] = client.topic(found[0]), found[1]
-        elif read.is_exact:
-            _check_exists(duckdb, connection, name, known)
-    tables |= _scans(topics, start, end, options)
-    tables = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
+        given = {**given, _LISTING: _listing({*client.topics(), *given})}
+    known = client.topics(internal=True)
+    found = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
+    if found.of_jobs and end is not None:
+        name = ".".join(next(iter(found.of_jobs)))
+        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: read its topic under latest")
+    topics = found.topics
+    tables = found.given | _scans(topics, start, end, options)
+    for key, of_job in found.of_jobs.items():
+        tables[key] = job_tables.relation(connection, client, of_job, read.columns)
     scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
-    _warn_of_times_as_text(duckdb, query, params, scans.values())
+    hints.warn_of_times_as_text(duckdb, query, params, scans.values())
     narrowing = Narrowing(duckdb, connection, read, params, limit)
     narrowed = {name: narrowing.applied(name, scan) for name, scan in scans.items()}
     if read.columns is not None or narrowed != scans:
@@ -128,50 +115,14 @@ def _with_listing(duckdb: Any, query: str) -> str:
     return data.decode()
 
 
-def _listing(names: Collection[str]) -> Any:
+def _listing(tables: Collection[str]) -> Any:
     pa = needs("pyarrow", "sql")
-    return pa.table({"name": pa.array(sorted(names), pa.string())})
-
-
-def _warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Collection[NativeScan]) -> None:
-    values = params.values() if isinstance(params, Mapping) else params or ()
-    compared = hints.compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
-    for scan in scans:
-        for column in hints.unparsed_dates(scan, compared):
-            warnings.warn(hints.compared_as_text(column, scan.topic), stacklevel=3)
+    return pa.table({"name": pa.array(sorted(tables), pa.string())})
 
 
 def _database(duckdb: Any) -> Any:
     """Return a connection to a new database. Its relations keep it open."""
     return duckdb.connect(config={"python_enable_replacements": False})
-
-
-def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
-    """Return the topic that a name means, and whether it means the last record of each key."""
-    is_latest = len(name) > 1 and name[0].lower() == "latest"
-    wanted = ".".join(name[is_latest:])
-    alike = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
-    return (alike[0], is_latest) if len(alike) == 1 and len(name) <= 2 else None
-
-
-def _quoted(name: Name) -> str:
-    return ".".join('"' + part.replace('"', '""') + '"' for part in name)
-
-
-def _check_exists(duckdb: Any, connection: Any, name: Name, known: Collection[str]) -> None:
-    """Raise an error with similar topics, unless DuckDB knows the table, as it knows a file."""
-    try:
-        connection.sql(f"FROM {_quoted(name)}")
-    except (duckdb.CatalogException, duckdb.BinderException):
-        wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
-        own = [topic for topic in known if not topic.startswith("__")]
-        by_case = {topic.lower(): topic for topic in own}
-        close = [by_case[it] for it in difflib.get_close_matches(wanted.lower(), by_case)]
-        similar = [*dict.fromkeys(close + [topic for topic in own if wanted.lower() in topic.lower()])]
-        listed = [it if it.isidentifier() else f'"{it}"' for it in (similar or own)[:10]]
-        advice = f"did you mean {' or '.join(listed)}?" if similar else f"the topics are {', '.join(listed) or 'none'}"
-        more = "" if similar or len(own) <= 10 else f" and {len(own) - 10:,} more"
-        raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} is no topic: {advice}{more}") from None
 
 
 def _scans(
@@ -200,11 +151,9 @@ def _relation(
     connection: Any, query: str, tables: dict[Name, Any], columns: frozenset[str] | None, params: Any = None
 ) -> Any:
     for name, table in tables.items():
-        own = ".".join(name) if len(name) == 1 else f"table {'.'.join(name)}"
-        connection.register(own, _for_duckdb(table._native, columns) if isinstance(table, Scan) else table)
-        if len(name) > 1:
-            connection.execute(f"CREATE SCHEMA IF NOT EXISTS {_quoted(name[:1])}")
-            connection.execute(f"CREATE OR REPLACE VIEW {_quoted(name)} AS FROM {_quoted((own,))}")
+        rows = _for_duckdb(table._native, columns) if isinstance(table, Scan) else table
+        connection.register(names.own_name(name), rows)
+        names.publish(connection, name)
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
@@ -213,11 +162,7 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     from strandline._scans.arrays import alike_names
     from strandline._scans.dataset import DuckDataset
 
-    names = [name for name, _ in scan.columns]
-    # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
-    if columns is not None and len({name.lower() for name in names}) == len(names):
-        scan = reading.only(scan, [name for name in names if name.lower() in columns] or names[:1])
-    scan, table = reading.held_for_queries(scan)
+    scan, table = reading.held_for_queries(reading.for_names(scan, columns))
     if alike := next(alike_names(reading.schema(scan)), None):
         warnings.warn(f"DuckDB ignores case, so {alike[1]} of {scan.topic} means the column {alike[0]}", stacklevel=4)
     return DuckDataset(scan) if table is None else table
@@ -225,13 +170,23 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
 
 def of_command(
     query: str, keywords: str, data_dir: Path | None, options: list[tuple[str, str]], limit: int | None
-) -> Any:
-    """Return the rows for ``strandline sql``. `keywords` has those of `sql`, as JSON."""
+) -> Iterator[Any]:
+    """Yield the rows for ``strandline sql``: once, or with ``--watch`` after each change. `keywords` is JSON."""
     warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
     client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
     given = json.loads(keywords)
-    relation = sql(client, query, given.pop("start"), given.pop("end"), given, limit)
-    if relation is None:
+    start = given.pop("start")
+    end = given.pop("end")
+    if given.pop("watch"):
+        needs("duckdb", "sql", refuses_older=True)
+        needs("pyarrow", "sql")
+        from strandline._views.specs import QuerySpec
+        from strandline._views.watch import results_of
+
+        params = given.pop("params")
+        yield from results_of(client, QuerySpec(query, start, given, params=params), limit)
+    elif (relation := sql(client, query, start, end, given, limit)) is None:
         # A statement such as COPY has no rows.
-        return needs("pyarrow", "sql").table({})
-    return relation if limit is None else relation.limit(limit)
+        yield needs("pyarrow", "sql").table({})
+    else:
+        yield relation if limit is None else relation.limit(limit)

@@ -58,6 +58,7 @@ names! {
     differences = "strandline.differences": Differences;
     errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, KafkaError, NoOffsetForPartitionError,
         SchemaRegistryError, TlsError, _BY_CODE;
+    export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
@@ -83,4 +84,5 @@ names! {
         MovePlan, MoveProgress, OffsetAndTimestamp, PartitionDescription, PartitionStatus, Quota, Reassignment,
         Redriven, ReplicaSize, SentPartition, SentTable, TimeSpan, TopicDescription, TopicPartition, TopicStatus,
         TransactionDescription, TransactionListing, User;
+    view = "strandline.view": View;
 }

@@ -184,6 +184,12 @@ impl NativeBatches {
         Ok(self.inner.get()?.reader.lock().notices().left_out.keys().cloned().collect())
     }
 
+    /// Whether compaction has removed an offset that was read.
+    #[getter]
+    fn has_gaps(&self) -> bool {
+        self.progress.has_gaps()
+    }
+
     /// Return a reader of pyarrow as a stream in a capsule. Unlike the reader's own stream, it keeps no process from ending
     /// if a thread of another library still reads it.
     #[staticmethod]

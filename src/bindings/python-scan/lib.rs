@@ -6,6 +6,8 @@ pub(crate) mod capsules;
 pub mod data_dir;
 pub mod find;
 pub mod join;
+pub mod json_rows;
+pub mod objects;
 pub mod origin;
 pub(crate) mod pickling;
 pub mod position;

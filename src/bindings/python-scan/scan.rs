@@ -531,6 +531,26 @@ impl NativeScan {
         Ok(self.with(self.scan.get()?.mostly_before(timestamp)))
     }
 
+    /// Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
+    fn keeping(&self, offsets: BTreeMap<i32, Bound<'_, pyo3::types::PyBytes>>) -> PyResult<NativeScan> {
+        let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
+        let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
+        let selection = strandline_scan::Selection::new(offsets.collect());
+        Ok(self.with(self.scan.get()?.with_selection(selection, None)))
+    }
+
+    /// Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
+    /// the record that this scan lacks: the name and the content of each.
+    fn over(&self, records: &NativeScan, more: Vec<(String, String)>) -> PyResult<NativeScan> {
+        let mut shape = self.scan.get()?.shape().clone();
+        for (name, content) in more {
+            let column = Column::ALL.into_iter().find(|column| column.name() == content);
+            let column = column.ok_or_else(|| PyValueError::new_err(format!("a record has no column {content}")))?;
+            shape.columns.push((name, column));
+        }
+        Ok(self.with(records.scan.get()?.with_shape(shape).map_err(errors::scan)?))
+    }
+
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
         self.reshaped(Shape::of(&[Column::Partition, Column::Offset, Column::Timestamp]))

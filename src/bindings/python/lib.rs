@@ -75,6 +75,10 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_scan::join::_join_types;
     #[pymodule_export]
+    use strandline_python_scan::json_rows::_json_rows;
+    #[pymodule_export]
+    use strandline_python_scan::objects::NativeObjects;
+    #[pymodule_export]
     use strandline_python_scan::scan::NativeScan;
     #[pymodule_export]
     use strandline_python_scan::stream::NativeStream;
@@ -90,13 +94,21 @@ mod _strandline {
 }
 
 /// Runs the query of `strandline sql` in DuckDB.
-fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Rows, String> {
+fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Results, String> {
     let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
-    Python::attach(|py| {
-        let rows = strandline_python_names::sql::of_command.call(py, (text, keywords, data_dir, options, limit));
-        let rows = rows.and_then(|rows| strandline_python_scan::arrow_input::read(&rows));
-        rows.map_err(|error| error.value(py).to_string())
-    })
+    let results = Python::attach(|py| {
+        let results = strandline_python_names::sql::of_command.call(py, (text, keywords, data_dir, options, limit));
+        let results = results.and_then(|results| results.try_iter());
+        results.map(Bound::unbind).map_err(|error| error.value(py).to_string())
+    })?;
+    let next = move || {
+        Python::attach(|py| {
+            let rows = results.bind(py).clone().next()?;
+            let rows = rows.and_then(|rows| strandline_python_scan::arrow_input::read(&rows));
+            Some(rows.map_err(|error| error.value(py).to_string()))
+        })
+    };
+    Ok(Box::new(std::iter::from_fn(next)))
 }
 
 /// Runs the command line `argv` (program name first) with the GIL released, and returns its exit code.

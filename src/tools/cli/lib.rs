@@ -54,7 +54,7 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
-pub use sql::{Engine, Query, Rows};
+pub use sql::{Engine, Query, Results, Rows};
 
 #[derive(Debug, Parser)]
 #[command(

@@ -2,6 +2,7 @@
 //!
 //! DuckDB runs the query, so the command needs the Python package, which passes its [`Engine`].
 
+use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
 
 use arrow_array::RecordBatchReader;
@@ -13,13 +14,19 @@ use strandline_scan::schema::OnError;
 
 use super::Failure;
 use super::connect::Connect;
+use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::scan::{self, Format, TABLE_ROWS};
 
 /// The result of a query.
 pub type Rows = Box<dyn RecordBatchReader + Send>;
-/// Runs a query; an error is a sentence.
-pub type Engine = fn(Query) -> Result<Rows, String>;
+/// The one result of a query, or each new result of a query that is watched. An error is a sentence.
+pub type Results = Box<dyn Iterator<Item = Result<Rows, String>>>;
+/// Runs a query.
+pub type Engine = fn(Query) -> Result<Results, String>;
+
+/// Moves the cursor of a terminal to its first line, and clears the screen.
+const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
 /// A query, and where its topics are.
 pub struct Query {
@@ -38,7 +45,8 @@ pub struct Query {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Example: strandline sql 'SELECT carrier, avg(dep_delay) FROM flights GROUP BY carrier' --start 1h\n         \
-                  strandline sql 'FROM orders JOIN latest.customers USING (customer)' --format csv"
+                  strandline sql 'FROM orders JOIN latest.customers USING (customer)' --format csv\n         \
+                  strandline sql 'SELECT count(*) FROM orders' --start 5m --watch"
 )]
 pub(super) struct Sql {
     /// SQL in DuckDB's dialect. Each table is a topic, and latest.TOPIC has the last record of each key
@@ -73,6 +81,9 @@ pub(super) struct Sql {
     /// URL of the schema registry [default: schema.registry.url of the client configs]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
+    /// Show the result again whenever it changes, until Ctrl-C. This writes nothing to the cluster
+    #[arg(long, conflicts_with_all = ["end", "data_dir"])]
+    watch: bool,
     /// Largest number of rows [default: all; 100 for a table]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -93,6 +104,9 @@ impl Sql {
             "SQL comes with the Python package: pip install 'strandline[frames]', then python -m strandline sql";
         let engine = engine.ok_or(missing)?;
         self.format.check()?;
+        if self.watch && matches!(self.format, Format::Arrow | Format::Parquet) {
+            return Err("--watch prints several results, so --format must be table, json or csv".into());
+        }
         let keywords = self.keywords()?.to_string();
         let options = match self.data_dir {
             Some(_) => self.store.pairs()?,
@@ -105,8 +119,16 @@ impl Sql {
         let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let limit = self.limit.or(most.map(|most| most + 1));
         let query = Query { text: self.query, keywords, data_dir: self.data_dir, options, limit };
-        let rows = engine(query)?;
-        scan::print(self.format, &rows.schema(), most, rows)
+        for rows in engine(query)? {
+            let rows = rows?;
+            if self.watch && stdout().is_terminal() {
+                let mut output = Output::stdout();
+                output.bytes(CLEAR_SCREEN)?;
+                output.flush()?;
+            }
+            scan::print(self.format, &rows.schema(), most, rows)?;
+        }
+        Ok(())
     }
 
     /// Returns the options for reading, by their names in Python.
@@ -115,8 +137,12 @@ impl Sql {
         let start = Some(scan::position("--start", &self.start, now)?).filter(|it| *it != Position::Earliest);
         let end = Some(scan::position("--end", &self.end, now)?).filter(|it| *it != Position::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
+        // A watched query counts a duration back from each of its runs.
+        let is_moving = self.watch && Position::ago(&self.start, now).is_some();
+        let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(json) };
         Ok(serde_json::json!({
-            "start": start.map(json),
+            "watch": self.watch,
+            "start": start,
             "end": end.map(json),
             "partitions": self.partitions,
             "key_format": self.key_format,

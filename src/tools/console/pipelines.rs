@@ -1,7 +1,7 @@
 //! Whether a group belongs to a pipeline, and whether that pipeline runs.
 //!
 //! A pipeline does not join its group. It has the topic `NAME-state` and the transactional id `NAME`, and while it runs it
-//! commits a transaction at least every ten seconds (`HEARTBEAT` in `python/strandline/_pipelines/store.py`).
+//! commits a transaction at least every ten seconds (`HEARTBEAT` in `python/strandline/_jobs/log.py`).
 
 use super::Console;
 

@@ -198,6 +198,64 @@ macro_rules! creates_clients {
                 strandline_python_names::pipeline::Pipeline.get(slf.py())?.call((slf, name, query), options)
             }
 
+            /// Create a view: the result of an SQL query, kept up to date in a topic. It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            ///     The topic of the result, which `sql` reads as `views.NAME`.
+            /// query : str
+            ///     Any query that `sql` takes.
+            /// key, by, every, start, parse_dates, value_format, **tables
+            ///     See `View`. `key` names the columns that identify a row of the result.
+            ///
+            /// Returns
+            /// -------
+            /// View
+            ///     It has `run`, `start` and `status`.
+            #[pyo3(
+                signature = (name, query, **options),
+                text_signature = "($self, name, query, *, key=None, by=None, every=None, start=None, parse_dates=False, \
+                                  value_format='json', **tables)"
+            )]
+            fn view<'py>(
+                slf: &Bound<'py, Self>,
+                name: &str,
+                query: &str,
+                options: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                strandline_python_names::view::View.get(slf.py())?.call((slf, name, query), options)
+            }
+
+            /// Create an export: the records of a topic, written to Parquet files or a Delta table exactly once.
+            ///
+            /// It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            ///     An export continues where the last one of this name has stopped.
+            /// topic : str or Topic
+            /// target : path-like
+            ///     A folder, or the URL of one in S3, GCS or Azure.
+            /// **options
+            ///     `format`, `schema`, `partition_by`, `every`, `key` and the other keywords of `Export`.
+            ///
+            /// Returns
+            /// -------
+            /// Export
+            ///     It has `run`, `start`, `status` and `reset`.
+            #[pyo3(signature = (name, topic, target, **options))]
+            fn export<'py>(
+                slf: &Bound<'py, Self>,
+                name: &str,
+                topic: &Bound<'py, PyAny>,
+                target: &Bound<'py, PyAny>,
+                options: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                strandline_python_names::export::Export.get(slf.py())?.call((slf, name, topic, target), options)
+            }
+
             /// Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
             ///
             /// Parameters

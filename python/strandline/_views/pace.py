@@ -1,0 +1,50 @@
+"""Decides when a step or a check is due. It has no I/O: times are arguments, in seconds."""
+
+from __future__ import annotations
+
+import math
+
+# The least time between the beginnings of two steps.
+STEP = 0.1
+# How often to look for records.
+POLL = 0.02
+# The least time between two checks of `by`, and how many times its duration a check rests at least.
+_CHECK = 1.0
+_CHECK_REST = 9
+
+
+class Pace:
+    """The times of a view's next step and next check."""
+
+    def __init__(self, every: float | None) -> None:
+        """Create it for a view that runs its whole query at least every so many seconds."""
+        self._every = math.inf if every is None else every
+        self._next_step = -math.inf
+        self._next_whole = math.inf
+        self._next_check = -math.inf
+        self._has_unchecked_steps = False
+
+    def note_step(self, began: float, ended: float, whole_query: float | None) -> None:
+        """Note a step. `whole_query` is the duration of its query, unless that ran only on some groups."""
+        self._next_step = max(began + STEP, ended + (whole_query or 0))
+        if whole_query is None:
+            self._has_unchecked_steps = True
+        else:
+            self._next_whole = began + self._every
+
+    def note_check(self, began: float, ended: float) -> None:
+        """Note a check."""
+        self._next_check = ended + max(_CHECK, _CHECK_REST * (ended - began))
+        self._has_unchecked_steps = False
+
+    def rest(self, now: float) -> float:
+        """Return the pause before the next look for records."""
+        return max(POLL, self._next_step - now)
+
+    def is_whole_due(self, now: float) -> bool:
+        """Return whether the whole query must run, even without new records."""
+        return now >= self._next_whole
+
+    def is_check_due(self, now: float) -> bool:
+        """Return whether the steps on groups must be compared with the whole query."""
+        return self._has_unchecked_steps and now >= self._next_check

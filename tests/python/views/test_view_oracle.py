@@ -1,0 +1,184 @@
+"""After each step, `views.NAME` equals `client.sql` of the same query: for random changes, and for TPC-H."""
+
+import json
+import os
+import random
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+import strandline as sl
+from strandline._jobs.log import StateLog
+from support.pipelines import CrashError, settle
+from support.soak import TIMES
+from support.views import rows, stepped
+
+ORDERS = "FROM latest.orders"
+QUERIES: list[tuple[str, Any, Any]] = [
+    (f"SELECT customer, sum(amount) AS total, median(amount) AS mid {ORDERS} GROUP BY ALL", "customer", "customer"),
+    (f"SELECT customer, sum(amount) AS total {ORDERS} GROUP BY ALL ORDER BY 2 DESC, 1 LIMIT 3", "customer", None),
+    (
+        f"SELECT region, count(id) AS n {ORDERS} FULL JOIN latest.customers USING (customer) GROUP BY ALL",
+        "region",
+        None,
+    ),
+    (
+        f"SELECT customer, id, region {ORDERS} LEFT JOIN latest.customers USING (customer)",
+        ["customer", "id"],
+        "customer",
+    ),
+    (
+        f"SELECT id, customer, rank() OVER (PARTITION BY customer ORDER BY amount) AS r {ORDERS}",
+        ["id", "customer"],
+        "customer",
+    ),
+    (
+        "SELECT customer, count(*) AS n, list(DISTINCT id ORDER BY id) AS ids FROM orders GROUP BY ALL",
+        "customer",
+        "customer",
+    ),
+    ("SELECT count(*) AS n, count(DISTINCT customer) AS customers FROM orders", None, None),
+]
+
+
+def change(cluster: sl.Cluster, producer: sl.Producer, chance: random.Random, *, may_abort: bool = True) -> None:
+    with suppress(CrashError), producer.transaction():
+        for _ in range(chance.randrange(1, 12) if may_abort else 30):
+            id = chance.randrange(25)
+            customer = chance.choice([None, *"abcdefg"])
+            order = {"id": id, "customer": customer, "amount": chance.randrange(50)}
+            producer.send("orders", None if chance.random() < 0.25 else order, key=str(id))
+        customer = chance.choice("abcdefgh")
+        producer.send("customers", {"customer": customer, "region": chance.choice("NS")}, key=customer)
+        producer.flush()
+        if may_abort and chance.random() < 0.2:
+            raise CrashError
+    # The next transaction begins only when the markers of this one are written.
+    with producer.transaction():
+        producer.send("other", "")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(len(QUERIES) * TIMES))
+def test_random_changes_with_aborts_and_crashes(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    chance = random.Random(seed)
+    query, key, by = QUERIES[seed % len(QUERIES)]
+    view = cluster.view("v", query, key=key, by=by)
+    cluster.create_topic("orders", num_partitions=3)
+    send = StateLog.send
+
+    def crashing(log: StateLog[Any], *arguments: Any, **options: Any) -> None:
+        send(log, *arguments, **options)
+        if chance.random() < 0.15:
+            raise CrashError
+
+    with cluster.producer(transactional_id="shop", linger_ms=0) as producer, monkeypatch.context() as patch:
+        patch.setattr(StateLog, "send", crashing)
+        change(cluster, producer, chance, may_abort=False)
+        steps = 0
+        while steps < 12:
+            with suppress(CrashError), stepped(view) as run:
+                while steps < 12:
+                    run.checked_step()
+                    steps += 1
+                    change(cluster, producer, chance)
+    settle(cluster, "shop")
+    view.run(until="latest")
+    assert rows(cluster, "FROM views.v") == rows(cluster, query)
+    assert view.run(until="latest").written == 0
+
+
+TPCH = """
+import duckdb, duckdb_extension_tpch, json, pathlib
+connection = duckdb.connect(config={"autoinstall_known_extensions": False})
+(extension,) = pathlib.Path(duckdb_extension_tpch.__path__[0]).rglob("*.duckdb_extension")
+connection.execute(f"LOAD '{extension}'; CALL dbgen(sf = 0.002); EXPORT DATABASE '.' (FORMAT parquet)")
+print(json.dumps(dict(connection.sql("FROM tpch_queries()").fetchall())))
+"""
+# The columns that identify a row of each query's result. The others have one row.
+KEYS = {
+    1: ["l_returnflag", "l_linestatus"],
+    2: ["s_name", "p_partkey"],
+    3: ["l_orderkey"],
+    4: ["o_orderpriority"],
+    5: ["n_name"],
+    7: ["supp_nation", "cust_nation", "l_year"],
+    8: ["o_year"],
+    9: ["nation", "o_year"],
+    10: ["c_custkey"],
+    11: ["ps_partkey"],
+    12: ["l_shipmode"],
+    13: ["c_count"],
+    15: ["s_suppkey"],
+    16: ["p_brand", "p_type", "p_size"],
+    18: ["o_orderkey"],
+    20: ["s_name"],
+    21: ["s_name"],
+    22: ["cntrycode"],
+}
+# The data is so small that these constants of the queries would select no row.
+LOOSER = {
+    "> 300": "> 230",
+    "LIKE 'forest%'": "LIKE '%'",
+    "'MED BOX'": "p_container",
+    "= 'Brand#23'\n    AND p_c": "<> ''\n    AND p_c",
+}
+
+
+def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, tmp_path: Path) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(Path(sys.prefix) / ".duckdb")}
+    printed = subprocess.run(
+        [sys.executable, "-c", TPCH], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, check=True
+    )
+    tables = {file.stem: parquet.read_table(file) for file in tmp_path.glob("*.parquet")}
+    chance = random.Random(1)
+
+    def send(share: float, deleted_share: float) -> None:
+        with cluster.producer() as producer:
+            for name, table in tables.items():
+                is_small = table.num_rows <= 25
+                numbers = [it for it in range(table.num_rows) if is_small or chance.random() < share]
+                deleted = [not is_small and chance.random() < deleted_share for _ in numbers]
+                part = table.take(numbers).append_column("row", pa.array(map(str, numbers)))
+                producer.send_table(
+                    name, part.append_column("deleted", pa.array(deleted)), key="row", tombstones="deleted"
+                )
+
+    def scans(query: str) -> dict[str, sl.Scan]:
+        schemas = {name: table.schema for name, table in tables.items() if name in query}
+        return {
+            name: cluster.topic(name).latest(value_format="json", schema=schema, columns=schema.names)
+            for name, schema in schemas.items()
+        }
+
+    def rounded(relation: Any) -> list[Any]:
+        return sorted([f"{it:.9g}" if isinstance(it, float) else repr(it) for it in row] for row in relation.fetchall())
+
+    send(0.9, 0)
+    changed = set()
+    with ExitStack() as stack:
+        views = {}
+        for number, query in json.loads(printed.stdout).items():
+            for strict, loose in LOOSER.items():
+                query = query.replace(strict, loose)
+            view = cluster.view(f"q{number}", query, key=KEYS.get(int(number)), **scans(query))
+            views[number, query] = stack.enter_context(stepped(view))
+        assert len(views) == 22
+        for turn in range(2):
+            for (number, query), run in views.items():
+                if run.step() and turn:
+                    changed.add(number)
+                found = cluster.sql(f"FROM views.q{number}")
+                expected = cluster.sql(query, **scans(query))
+                assert (found.columns, found.types) == (expected.columns, expected.types), number
+                assert rounded(found) == rounded(expected), number
+            send(0.25, 0.5)
+    assert len(changed) >= 15

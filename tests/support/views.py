@@ -1,0 +1,59 @@
+"""Views whose steps a test takes one by one, and their oracle."""
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from typing import Any
+
+import strandline as sl
+from strandline._views.live_query import LiveQuery
+from strandline._views.runner import Steps
+
+
+def put(cluster: sl.Cluster, topic: str, rows: Mapping[Any, Any], **options: Any) -> None:
+    """Send a value, or a tombstone for `None`, for each key."""
+    with cluster.producer(linger_ms=0) as producer:
+        for key, value in rows.items():
+            producer.send(topic, value, key=str(key), **options)
+
+
+def rows(cluster: sl.Cluster, query: str, **options: Any) -> list[Any]:
+    return sorted(cluster.sql(query, **options).fetchall(), key=repr)
+
+
+class Stepped:
+    """A view that keeps its inputs between steps, as a running one does."""
+
+    def __init__(self, view: sl.View, steps: Steps) -> None:
+        self.view = view
+        self.steps = steps
+        self._read = 0
+
+    def step(self) -> list[tuple[Any, Any]]:
+        """Take a step, and return the keys and values that it has written."""
+        self.steps.take()
+        self.steps.settle()
+        scan = self.view._client.topic(self.view.name).scan(self._read, columns=["key", "value"])
+        self._read = scan.positions[0]
+        if self.view._spec.value_format != "json":
+            return [(json.loads(it["key"]), it["value"]) for it in scan.to_pyarrow().to_pylist()]
+        return [(json.loads(it["key"]), json.loads(it["value"] or "null")) for it in scan.to_pyarrow().to_pylist()]
+
+    def checked_step(self) -> list[tuple[Any, Any]]:
+        """Take a step, and compare the result with `sql` of the same query."""
+        written = self.step()
+        client = self.view._client
+        query = self.view._spec.query
+        expected = client.sql(query.text, start=query.start, **query.options, **query.tables)
+        found = client.sql(f'FROM views."{self.view.name}"')
+        assert found.columns == expected.columns
+        assert sorted(map(repr, found.fetchall())) == sorted(map(repr, expected.fetchall()))
+        return written
+
+
+@contextmanager
+def stepped(view: sl.View) -> Iterator[Stepped]:
+    runner = view._new_runner(None)
+    query = LiveQuery(view._client, view._spec.query, view._spec.by, runner.pause)
+    with closing(query), runner.ownership.new_log() as log:
+        yield Stepped(view, Steps(runner, log, query))
