@@ -1,0 +1,198 @@
+"""Every kind of job, crossed with every event. `tests/support/jobs.py` has a row for each kind.
+
+Each test delivers the numbers 0 to 9, lets its event happen, and then expects each later number exactly once too.
+"""
+
+import subprocess
+import warnings
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support import jobs
+from support.brokers import strandline_binary
+from support.postgres import Postgres
+from support.postgres import postgres as run_postgres
+from support.waiting import until
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[Postgres]:
+    with run_postgres() as server:
+        yield server
+
+
+@dataclass
+class Site:
+    """A job and its cluster."""
+
+    kind: jobs.Kind
+    cluster: sl.Cluster
+    stack: ExitStack
+    #: The part of the error with which the job must stop after the event of this test.
+    stop: str | None
+
+    def feed(self, first: int, end: int) -> None:
+        self.kind.feed(self.cluster, range(first, end))
+
+    def catch_up(self) -> sl.JobStatus:
+        status: sl.JobStatus = self.kind.job(self.cluster).run(until="latest")
+        return status
+
+    def delivered(self) -> list[int]:
+        return sorted(self.kind.delivered(self.cluster))
+
+    def await_numbers(self, end: int) -> None:
+        until(f"the job has delivered {end} numbers", lambda: len(self.delivered()) >= end)
+
+    def spawn(self) -> subprocess.Popen[bytes]:
+        file = self.kind.folder / "job.py"
+        file.write_text(self.kind.program(self.cluster.bootstrap_servers))
+        process = self.stack.enter_context(subprocess.Popen([strandline_binary(), "run", file], stdout=subprocess.PIPE))
+        self.stack.callback(process.kill)
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith(b"running: ")
+        return process
+
+    def move_to(self, cluster: sl.Cluster) -> None:
+        self.cluster = self.stack.enter_context(cluster)
+
+    def check_next_run(self, end: int) -> None:
+        """Check that the next run delivers the rest of the numbers before `end`, unless it must stop."""
+        if self.stop is not None:
+            with pytest.raises(sl.JobError, match=self.stop):
+                self.catch_up()
+            return
+        with warnings.catch_warnings():
+            warnings.simplefilter("error")
+            self.catch_up()
+        assert self.delivered() == list(range(end))
+
+
+def row_of(kind: type[jobs.Kind]) -> object:
+    return pytest.param(kind, id=kind.__name__, marks=[pytest.mark.peer] if kind.needs_postgres else [])
+
+
+@pytest.fixture(params=map(row_of, jobs.KINDS))
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+    """A job that has delivered the numbers 0 to 9."""
+    with ExitStack() as stack:
+        kind = request.param(request, tmp_path, stack)
+        event = request.node.originalname.removeprefix("test_")
+        site = Site(kind, stack.enter_context(sl.Cluster(tmp_path / "data")), stack, kind.stops.get(event))
+        site.feed(0, 10)
+        site.catch_up()
+        yield site
+
+
+def test_status_without_a_run(site: Site) -> None:
+    job = site.kind.job(site.cluster)
+    site.feed(10, 13)
+    lag = job.status().lag
+    # The lag of a capture is in bytes.
+    assert lag > 0 if isinstance(site.kind, jobs.Capture) else lag == 3
+    assert site.delivered() == list(range(10))
+    with job.start() as run:
+        assert isinstance(run, sl.Run)
+        until("the run has written", lambda: job.status().lag < lag)
+
+
+def test_kill(site: Site) -> None:
+    process = site.spawn()
+    site.feed(10, 20)
+    site.await_numbers(11)
+    site.feed(20, 30)
+    process.kill()
+    process.wait()
+    site.check_next_run(30)
+
+
+def test_second_process(site: Site) -> None:
+    first = site.kind.job(site.cluster).start()
+    second = site.spawn()
+    site.feed(10, 20)
+    site.await_numbers(20)
+    if isinstance(site.kind, jobs.Mirror):
+        # A mirror has no state, so several may run.
+        first.stop()
+    else:
+        with pytest.raises(sl.JobError, match="was started or reset elsewhere"):
+            first.wait(60)
+    second.terminate()
+    assert second.wait(60) == 0
+    site.check_next_run(20)
+
+
+def test_broker_restart(site: Site) -> None:
+    with sl.connect(site.cluster.bootstrap_servers) as client, site.kind.job(client).start():
+        site.feed(10, 20)
+        site.cluster.brokers[0].kill()
+        site.cluster.brokers[0].start()
+        site.feed(20, 30)
+        site.await_numbers(30)
+    site.check_next_run(30)
+
+
+def test_fork(site: Site) -> None:
+    site.feed(10, 15)
+    site.move_to(site.cluster.fork())
+    site.feed(15, 20)
+    site.check_next_run(20)
+
+
+def test_restore(site: Site, tmp_path: Path) -> None:
+    site.feed(10, 15)
+    site.cluster.snapshot(tmp_path / "backup")
+    site.move_to(sl.Cluster(from_snapshot=tmp_path / "backup"))
+    site.feed(15, 20)
+    site.check_next_run(20)
+
+
+def test_promote(site: Site) -> None:
+    site.feed(10, 15)
+    old = site.cluster
+    site.move_to(sl.Cluster())
+    site.cluster.mirror(old).run(until="latest")
+    site.cluster.mirror(old).promote()
+    site.feed(15, 20)
+    site.check_next_run(20)
+
+
+def test_failover(site: Site) -> None:
+    old = site.cluster
+    new = sl.Cluster()
+    new.mirror(old).run(until="latest")
+    # The job delivers five more numbers. The second site gets its state, but neither these numbers nor its results.
+    site.feed(10, 15)
+    site.catch_up()
+    if states := [topic for topic in old.topics() if topic.endswith("-state")]:
+        new.mirror(old, topics=states).run(until="latest")
+    site.move_to(new)
+    new.mirror(old).failover()
+    site.feed(15, 20)
+    if site.stop is not None:
+        site.check_next_run(20)
+        return
+    with pytest.warns(UserWarning, match="results of the last seconds before it may be missing or repeated") as warned:
+        site.catch_up()
+    assert len(warned) == 1
+    site.feed(20, 25)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        site.catch_up()
+    counts = Counter(site.delivered())
+    assert [counts[number] for number in [*range(10), *range(15, 25)]] == [1] * 20
+    assert max(counts.values()) == 1
+
+
+def test_topic_created_again(site: Site) -> None:
+    cluster = site.kind.input_cluster(site.cluster)
+    cluster.topic(site.kind.topic).delete()
+    # A view has what its topics have. The topic of a capture is its output, which it fills again.
+    site.feed(10 if isinstance(site.kind, jobs.Capture) else 0, 20)
+    site.check_next_run(20)

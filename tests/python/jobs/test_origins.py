@@ -1,0 +1,102 @@
+"""A job goes on with a topic of the same origin, and goes back to where a failover happened."""
+
+import re
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._jobs.origins import Lineage
+from support import ROOT
+from support.pipelines import pipeline, run, send, written
+
+# The topic A was failed over to B, which was promoted to C, which was failed over to D.
+MOVED = Lineage.parse("D", {"mirror.origin": "A,B,C", "mirror.failovers": "A:10/20,C:50/60/5"})
+
+
+@pytest.mark.parametrize(
+    ("saved_id", "positions"),
+    [
+        ("A", [10, 20, 0]),
+        ("A/B", [50, 60, 5]),
+        # The last release has saved the plain id of a copy.
+        ("B", [50, 60, 5]),
+        ("A/C", [50, 60, 5]),
+        ("A/D", [99, 99, 99]),
+        ("A/another copy", [10, 20, 0]),
+    ],
+)
+def test_only_failovers_after_a_saved_position_set_it_back(saved_id: str, positions: list[int]) -> None:
+    assert MOVED.continues(saved_id)
+    assert [MOVED.rewound(saved_id, partition, 99) for partition in range(3)] == positions
+    assert MOVED.rewound(saved_id, 0, 7) == 7
+
+
+def test_a_topic_of_another_origin_is_not_continued() -> None:
+    assert not MOVED.continues("X")
+    assert not MOVED.continues("X/Y")
+    assert not Lineage.parse("E", {}).continues("A/D")
+
+
+def test_a_copy_of_the_last_release_has_its_source_as_its_origin() -> None:
+    assert Lineage.parse("B", {"mirror.source": "cluster/A"}).saved_id == "A/B"
+
+
+def test_an_ordinary_topic_of_the_same_name_on_the_target_stops_a_job() -> None:
+    with sl.Cluster() as old, sl.Cluster() as new:
+        send(old, [100, 1500])
+        assert run(old) == [100]
+        send(new, [100, 1500, 2500])
+        mirror = new.mirror(old, topics=[topic for topic in old.topics() if topic != "in"])
+        mirror.run(until="latest")
+        mirror.failover()
+        with pytest.raises(sl.PipelineError, match="topic in was deleted and created again"):
+            run(new)
+
+
+def test_open_windows_lose_only_the_rows_that_a_failover_has_lost() -> None:
+    with sl.Cluster() as old, sl.Cluster() as new:
+        send(old, [100, 1100, 1200])
+        assert run(old) == [100]
+        new.mirror(old).run(until="latest")
+        send(old, [1300, 1400])
+        run(old)
+        new.mirror(old, topics=["p-state", "out", "out-watermarks"]).run(until="latest")
+        new.mirror(old).failover()
+        send(new, [1500, 2100])
+        with pytest.warns(UserWarning, match="continues after a failover of topic in"):
+            assert run(new) == [100, 1100, 1200, 1500]
+
+
+def test_a_chain_keeps_its_watermarks_over_two_moves() -> None:
+    def chain(cluster: sl.Cluster) -> list[int]:
+        pipeline(cluster).run(until="latest")
+        inputs = {"events": sl.rows("out", time="ts", schema={"ts": pa.int64()})}
+        query = "SELECT ts FROM events"
+        cluster.pipeline("q", query, inputs=inputs, window="1s", idle=None, output="last").run(until="latest")
+        return written(cluster, "last")
+
+    with sl.Cluster() as first, sl.Cluster() as second, sl.Cluster() as third:
+        send(first, [100, 1100])
+        assert chain(first) == [100]
+        for source, target in [(first, second), (second, third)]:
+            target.mirror(source).run(until="latest")
+            target.mirror(source).promote()
+        send(third, [2100])
+        # Only the watermark of the first pipeline can close the window of 1100.
+        assert chain(third) == [100, 1100]
+
+
+def test_only_pipelines_import_their_package() -> None:
+    package = ROOT / "python" / "strandline"
+    files = [
+        it for it in package.rglob("*.py") if re.search(r"import.*\b_pipelines|\b_pipelines.*import", it.read_text())
+    ]
+    assert {it.relative_to(package).parts[0] for it in files} == {"_pipelines", "pipeline.py", "typing.py"}
+
+
+def test_the_earlier_names_stay() -> None:
+    assert sl.LivePipeline is sl.Run
+    assert issubclass(sl.PipelineError, sl.JobError)
+    assert issubclass(sl.MirrorError, sl.JobError)
+    assert not issubclass(sl.MirrorError, sl.PipelineError)

@@ -1,0 +1,162 @@
+"""One row for each kind of job, for the test that crosses them with events.
+
+Each job delivers numbers: they are fed to its input, and are read back from wherever it writes.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pyarrow as pa
+import pyarrow.dataset
+import pytest
+
+import strandline as sl
+from support.lakes import delta_rows
+
+
+class Kind(ABC):
+    """A kind of job, with what it needs outside of its cluster."""
+
+    #: The expression that creates the job with `client`. It may use `pa`, `sl` and the names in `variables`.
+    expression: ClassVar[str]
+    #: The topic that is deleted and created again.
+    topic = "in"
+    #: The events after which the job must stop, with a part of its error. After the others it goes on.
+    stops: ClassVar[dict[str, str]] = {"topic_created_again": "deleted and created again"}
+    needs_postgres = False
+
+    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
+        self.folder = folder
+        self.variables: dict[str, str] = {"folder": str(folder / "lake")}
+
+    def program(self, address: str) -> str:
+        """Return a file for `strandline run`."""
+        lines = ["import pyarrow as pa", "import strandline as sl", f"client = sl.connect({address!r})"]
+        lines += [f"{name} = {value!r}" for name, value in self.variables.items()]
+        return "\n".join([*lines, f"job = {self.expression}"])
+
+    def job(self, client: sl.Cluster | sl.Client) -> Any:
+        return eval(self.expression, {"pa": pa, "sl": sl, "client": client, **self.variables})
+
+    def input_cluster(self, cluster: sl.Cluster) -> sl.Cluster:
+        return cluster
+
+    def feed(self, cluster: sl.Cluster, numbers: Iterable[int]) -> None:
+        cluster = self.input_cluster(cluster)
+        cluster.create_topic("in", num_partitions=2, exist_ok=True)
+        with cluster.producer(linger_ms=0) as producer:
+            for number in numbers:
+                producer.send("in", {"n": number}, partition=number % 2)
+
+    @abstractmethod
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        """Return each number as often as the job has delivered it."""
+
+
+def numbers_in(cluster: sl.Cluster, topic: str, **options: Any) -> list[int]:
+    if topic not in cluster.topics():
+        return []
+    options = {"value_format": "json", "schema": {"n": pa.int64()}, "columns": ["n"], **options}
+    return list(cluster.topic(topic).to_pyarrow(**options)["n"].to_pylist())
+
+
+class Pipeline(Kind):
+    expression = """client.pipeline(
+        "job",
+        {"out": "SELECT n FROM numbers ANTI JOIN seen USING (n)", "seen": "SELECT n FROM numbers"},
+        inputs={"numbers": "in", "seen": sl.state(key="n", schema={"n": pa.int64()})},
+        output_schema={"n": pa.int64()},
+    )"""
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        assert "job-state-seen" not in cluster.topics() or cluster.topic("job-state-seen").earliest_offsets() == [0]
+        return numbers_in(cluster, "out")
+
+
+class View(Kind):
+    expression = """client.view("job", 'SELECT n, count(*) AS times FROM "in" GROUP BY n', key="n", by="n")"""
+    stops: ClassVar[dict[str, str]] = {}
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        if not numbers_in(cluster, "job"):
+            return []
+        rows = cluster.sql("FROM views.job").fetchall()
+        return [number for number, times in rows for _ in range(times)]
+
+
+class ParquetExport(Kind):
+    expression = """client.export("job", "in", folder, schema={"n": pa.int64()}, every="20ms")"""
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        files = list((self.folder / "lake").glob("*.parquet"))
+        return list(pyarrow.dataset.dataset(files).to_table()["n"].to_pylist()) if files else []
+
+
+class DeltaExport(Kind):
+    expression = """client.export("job", "in", folder, format="delta", schema={"n": pa.int64()}, every="20ms")"""
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        if not list((self.folder / "lake").glob("_delta_log/*.json")):
+            return []
+        return list(delta_rows(self.folder / "lake")["n"].to_pylist())
+
+
+class Mirror(Kind):
+    expression = "client.mirror(source)"
+    # Only a mirror topic can be continued, and each of these events makes the copy an ordinary topic.
+    stops: ClassVar[dict[str, str]] = {
+        **dict.fromkeys(["fork", "restore"], "is not a mirror topic"),
+        **dict.fromkeys(["promote", "failover"], '"in"'),
+        "topic_created_again": "was created again on the source",
+    }
+
+    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
+        super().__init__(request, folder, stack)
+        self.source = stack.enter_context(sl.Cluster())
+        self.variables["source"] = self.source.bootstrap_servers
+
+    def input_cluster(self, cluster: sl.Cluster) -> sl.Cluster:
+        return self.source
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        return numbers_in(cluster, "in")
+
+
+class Sink(Kind):
+    expression = """client.sink("job", "in", url, table="numbers")"""
+    needs_postgres = True
+
+    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
+        super().__init__(request, folder, stack)
+        self.database = request.getfixturevalue("postgres").database()
+        self.database("CREATE TABLE numbers (n bigint)")
+        self.variables["url"] = self.database.url
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        return [number for (number,) in self.database("SELECT n FROM numbers")]
+
+
+class Capture(Kind):
+    expression = """client.capture(name, url, tables=["numbers"])"""
+    stops: ClassVar[dict[str, str]] = {}
+    needs_postgres = True
+
+    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
+        super().__init__(request, folder, stack)
+        self.database = request.getfixturevalue("postgres").database()
+        self.database.table("numbers", "n bigint PRIMARY KEY")
+        self.variables |= {"url": self.database.url, "name": self.database.name}
+        self.topic = f"{self.database.name}.public.numbers"
+
+    def feed(self, cluster: sl.Cluster, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self.database(f"INSERT INTO numbers VALUES ({number})")
+
+    def delivered(self, cluster: sl.Cluster) -> list[int]:
+        return numbers_in(cluster, self.topic, value_format="debezium")
+
+
+KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture]
