@@ -14,6 +14,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::access::Access;
+use super::configs::is_history;
 use super::groups::Groups;
 use super::lane::Lane;
 use super::topics::{Cause, Changes, Surveyed, partitions_of};
@@ -99,6 +100,11 @@ impl Mirror {
         Box::pin(async move {
             let run = self.begin_with(Changes::All).await?;
             run.check_taken()?;
+            if run.lacks_history() {
+                run.warn_once(
+                    "the target refuses mirror.origin, which jobs need after several moves: upgrade it".to_owned(),
+                );
+            }
             if self.options.has_groups
                 && let Some(sentence) = self.hidden_groups().await
             {
@@ -209,6 +215,12 @@ impl Run {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
         if is_idle && !self.failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
+    }
+
+    /// Returns whether the target has refused the history of a topic in the last survey.
+    fn lacks_history(&self) -> bool {
+        let topics = &self.progress.lock().topics;
+        topics.values().flat_map(|topic| &topic.left_out).any(|left_out| is_history(&left_out.config))
     }
 
     /// Returns whether all topics are writable, but for those that the source has deleted.

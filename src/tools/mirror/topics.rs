@@ -337,7 +337,7 @@ impl Mirror {
             edits.retain(|name, _| !configs::is_history(name));
             errors.remove(name);
             if let Some(topic) = found.get_mut(name) {
-                let reason = "the target refuses it, so jobs cannot continue there: upgrade the target".to_owned();
+                let reason = "the target refuses it, as an earlier release does".to_owned();
                 topic.left_out.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
             }
         }
