@@ -5,6 +5,7 @@
 | `specs` | the descriptions of a sink and a capture, checked |
 | `database` | connects, and decides which errors of the database may pass |
 | `state` | the state of a capture, which needs no psycopg |
+| `stored` | the tables of a capture in SQL |
 | `upstream` | the columns of the captured table whose topic a sink reads |
 | `target` | the table of a sink: its columns, and the statements that write rows |
 | `cautions` | what a sink cannot do with its table or its role |

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 # The first version that publishes generated columns, and the first that publishes schemas.
 GENERATED, _SCHEMAS = 180000, 150000
+# The first version that has all changes of a partitioned table. In 14, an old row lacks the default of an added column,
+# and a table that was written before it was attached may stay unpublished.
+_ROOTS = 150000
 # A statement of the application that needs the table alone waits behind a lock, and all others wait behind that one.
 _LOCK_TIMEOUT = "50ms"
 # A lock is refused, or the table or one of its columns has another name by now.
@@ -233,6 +236,8 @@ def _problem(
     key = found["key"]
     if found["kind"] not in ("r", "p"):
         return "is no plain table"
+    if found["kind"] == "p" and db.info.server_version < _ROOTS:
+        return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
     for oid, _, _, name, kind, persistence, _ in found["tree"]:
         subject = "" if oid == found["oid"] else f"has the partition {name}, which "
         if kind not in ("r", "p"):

@@ -33,7 +33,7 @@ _POLL = 0.02
 # For each kind of job, by the beginning of its state's format: the module with its function `table_of`. That function
 # takes the job's name, its state and the rest of the table's name, and returns a `JobTable`, or `None` if the job has
 # no such table. It raises `NotReady` if a later state may have the table.
-_FINDERS = {"view-": "strandline._views.stored"}
+_FINDERS = {"view-": "strandline._views.stored", "capture-": "strandline._postgres.stored"}
 
 
 class NotReady(JobError):

@@ -103,13 +103,17 @@ def own_name(name: Name) -> str:
     return name[0] if len(name) == 1 else f"table {'.'.join(name)}"
 
 
-def publish(connection: Any, name: Name) -> None:
+def publish(connection: Any, name: Name, all_names: Collection[Name]) -> None:
     """Give the view `own_name(name)` its name in the query, which may have a schema and a catalog."""
+    source = quoted(own_name(name))
+    if len(name) == 2 and any(len(other) > 2 and other[0] == name[0] for other in all_names):
+        # DuckDB refuses a schema with the name of a catalog, but looks for the name in that catalog too.
+        name = (name[0], "main", name[1])
     if len(name) > 2:
         connection.execute(f"ATTACH IF NOT EXISTS ':memory:' AS {quoted(name[0])}")
     if len(name) > 1:
         connection.execute(f"CREATE SCHEMA IF NOT EXISTS {quoted(*name[:-1])}")
-        connection.execute(f"CREATE OR REPLACE VIEW {quoted(*name)} AS FROM {quoted(own_name(name))}")
+        connection.execute(f"CREATE OR REPLACE VIEW {quoted(*name)} AS FROM {source}")
 
 
 def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:

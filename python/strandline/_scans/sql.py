@@ -153,7 +153,7 @@ def _relation(
     for name, table in tables.items():
         rows = _for_duckdb(table._native, columns) if isinstance(table, Scan) else table
         connection.register(names.own_name(name), rows)
-        names.publish(connection, name)
+        names.publish(connection, name, tables)
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 

@@ -138,7 +138,7 @@ class LiveQuery:
             it.update(self._logs[name], self._wanted, must_load=must_load)
             if it.was_loaded:
                 self._define(name, it.query())
-                names.publish(self._database.connection, name)
+                names.publish(self._database.connection, name, self.inputs)
             if it.was_loaded and isinstance(it.source, TopicSource):
                 hints.warn_of_times_as_text(duckdb, self._spec.text, self._spec.params, [it.source.shape])
 

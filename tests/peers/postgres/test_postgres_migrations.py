@@ -162,7 +162,7 @@ def test_a_short_lived_row_during_a_load_has_its_events(small: Case, monkeypatch
         return advance(read) if small.saved("u")["ends"] else False
 
     monkeypatch.setattr(Read, "advance", after_the_other_table)
-    assert small.after(f"CLUSTER t USING t_pkey; {outbox}", ["t", "u"]) == "cd-"
+    assert small.after(f"CLUSTER t USING t_pkey; {outbox}; UPDATE t SET v = 5 WHERE id = 2", ["t", "u"]) == "cd-u"
     assert len(small.cluster.topic(f"{small.name}.public.u").scan().to_pyarrow()) == 1
 
 

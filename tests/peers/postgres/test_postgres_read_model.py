@@ -27,15 +27,18 @@ SCHEMA = f"""
 CREATE TABLE a (id int, region text DEFAULT 'x', balance int DEFAULT 0, v int, big text, PRIMARY KEY (region, id))
     WITH (fillfactor = 15);
 CREATE TABLE b (id int PRIMARY KEY, balance int DEFAULT 0, v int, secret text DEFAULT 's') WITH (fillfactor = 10);
-CREATE TABLE p (id int PRIMARY KEY, balance int DEFAULT 0, v int) PARTITION BY HASH (id);
-CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0) WITH (fillfactor = 10);
-CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1) WITH (fillfactor = 10);
-{"".join(f"ALTER TABLE {it} REPLICA IDENTITY FULL;" for it in ("a", "b", "p", "p0", "p1"))}
+CREATE TABLE p (id int PRIMARY KEY, balance int DEFAULT 0, v int) {{partitions}};
+{"".join(f"ALTER TABLE {it} REPLICA IDENTITY FULL;" for it in TABLES)}
 ALTER TABLE a ALTER big SET STORAGE EXTERNAL;
 INSERT INTO a (id, v, big)
     SELECT i, i, CASE i % 10 WHEN 0 THEN repeat('ab', 2000) END FROM generate_series(1, {ROWS}) i;
 INSERT INTO b (id, v) SELECT i, i FROM generate_series(1, {ROWS}) i;
 INSERT INTO p (id, v) SELECT i, i FROM generate_series(1, {ROWS}) i"""
+PARTITIONS = """PARTITION BY HASH (id);
+CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0) WITH (fillfactor = 10);
+CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1) WITH (fillfactor = 10);
+ALTER TABLE p0 REPLICA IDENTITY FULL;
+ALTER TABLE p1 REPLICA IDENTITY FULL"""
 
 
 class Killed(Exception):
@@ -177,7 +180,7 @@ def interleave(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_events_add_up_and_each_state_has_whole_transactions(
     case: Case, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    case.db(SCHEMA)
+    case.db(SCHEMA.format(partitions=PARTITIONS if case.db.version >= 15 else ""))
     world, capture = World(case.db, seed), case.capture(TABLES)
     interleave(world, monkeypatch)
     replays = {table: Replay(case.cluster.topic(f"{case.name}.public.{table}")) for table in TABLES}

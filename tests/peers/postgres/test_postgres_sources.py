@@ -55,6 +55,10 @@ def test_a_publication_of_all_tables_may_have_the_name_of_the_capture(case: Case
 def test_a_partitioned_table_is_captured_under_the_name_of_its_root(case: Case) -> None:
     case.db("CREATE TABLE t (id int PRIMARY KEY, v int) PARTITION BY RANGE (id)")
     case.db("CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10)")
+    if case.db.version < 15:
+        case.refuses("name its partitions")
+        assert case.db("SELECT pubname FROM pg_publication") == []
+        return
     case.refuses("ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE low REPLICA IDENTITY FULL")
     case.db("ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE low REPLICA IDENTITY FULL")
     case.db(PARTITION.format("high", "FROM (10) TO (20)"))
