@@ -33,7 +33,7 @@ PY := python tests notebooks packaging
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
-RELEASE := bd58c52
+RELEASE := 17bd423
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
@@ -137,7 +137,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 bench: peers $(MIRROR_MAKER) ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q .
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,for name in costs floor frames to_json questions forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
+	$(if $(BENCH),,for name in costs floor frames to_json questions views exports forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)

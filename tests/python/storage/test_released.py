@@ -4,6 +4,7 @@ import hashlib
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -75,3 +76,40 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
         assert sorted([*row.values()] for row in written.to_pylist()) == expected["sums"]
         amounts = cluster.topic("orders").to_pyarrow(value_format="json")["amount"]
         assert amounts.to_pylist() == expected["table"]
+
+
+@pytest.mark.parametrize("version", versions_with("jobs"))
+@pytest.mark.parametrize("moves", [False, True])
+def test_the_jobs_of_a_released_version_continue(version: str, moves: bool, tmp_path: Path) -> None:
+    # The release has read the first 50 orders: for a running total, for sessions, and into a mirror.
+    unpack(version, "jobs", tmp_path)
+    orders = []
+    for n in range(50, 100):
+        orders.append(
+            {"n": n, "ts": 1_700_000_000_000 + 7000 * n + 90_000 * (n // 20), "user": f"u{n % 3}", "amount": n}
+        )
+    inputs = {"orders": sl.rows("orders", time="ts")}
+    totals = sl.state(key="user", schema={"user": pa.string(), "total": pa.int64()})
+    total = "(coalesce(total, 0) + sum(amount) OVER (PARTITION BY user ORDER BY n))::BIGINT AS total"
+    running = f"SELECT n, user, {total} FROM orders LEFT JOIN totals USING (user) ORDER BY n"
+    visits = "SELECT user, window_start, count(*) AS orders FROM orders GROUP BY ALL"
+    sessions = sl.sessions("1m", by="user", longest="2m")
+
+    def texts(cluster: sl.Cluster, topic: str, columns: list[str]) -> list[list[str]]:
+        rows = cluster.topic(topic).to_pyarrow(value_format="json", columns=columns).to_pylist()
+        return sorted([str(value) for value in row.values()] for row in rows)
+
+    with sl.Cluster(tmp_path / "source") as source, sl.Cluster(tmp_path / "copy") as copy:
+        with source.producer() as producer:
+            producer.send_table("orders", orders)
+        copy.mirror(source, topics=None if moves else "orders").run(until="latest")
+        if moves:
+            copy.mirror(source).promote()
+        cluster = copy if moves else source
+        queries = {"running": running, "totals": running}
+        cluster.pipeline("running", queries, inputs={**inputs, "totals": totals}).run(until="latest")
+        cluster.pipeline("visits", visits, inputs=inputs, window=sessions, output="visits", idle=None).run(until="end")
+        expected = EXPECTED[version]["jobs"]
+        assert texts(cluster, "running", ["n", "total"]) == sorted(expected["running"])
+        assert texts(cluster, "visits", ["user", "window_start", "orders"]) == sorted(expected["visits"])
+        assert texts(copy, "orders", ["offset", "n"]) == sorted(expected["copy"])
