@@ -93,9 +93,9 @@ def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
             producer.send_table(f"rows-{count}", rows, key="id", keep_key=True)
 
 
-def cost(python: str, *arguments: object) -> tuple[float, float]:
+def cost(python: str, *arguments: object, script: str = __file__) -> tuple[float, float]:
     """Return the CPU seconds and the largest memory in MB of a job's process."""
-    process = subprocess.Popen([python, __file__, "--job", *map(str, arguments)])
+    process = subprocess.Popen([python, script, "--job", *map(str, arguments)])
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     assert process.returncode == 0, arguments

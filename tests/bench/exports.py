@@ -1,0 +1,112 @@
+"""What an export costs, beside `write_parquet` of a scan and the file sink of Quix Streams. Prints a table.
+
+exports.py [--rows COUNT] [--runs COUNT] [--quix PYTHON] [--write]
+
+PYTHON is the interpreter of an environment with `quixstreams` and pyarrow. The rows are those of `postgres.py`. Each
+job runs in a process of its own, and the CPU time of a run with 1,000 rows is subtracted.
+"""
+
+import argparse
+import itertools
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from postgres import FEW, cost, fill
+
+JOBS = {
+    "scan": "`scan().write_parquet()`",
+    "parquet": "export to Parquet",
+    "folders": "export to Parquet, 1,000 folders",
+    "delta": "export to Delta",
+    "quix": "Quix Streams, Parquet",
+}
+
+
+def ours(job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
+    import pyarrow as pa
+
+    import strandline as sl
+
+    client = sl.connect(bootstrap)
+    kinds = [pa.int64(), pa.timestamp("us"), pa.string(), pa.string(), pa.float64(), pa.int64()]
+    schema = pa.schema(zip(["id", "at", "name", "kind", "amount", "n"], kinds, strict=True))
+    if job == "scan":
+        scan = client.topic(f"rows-{count}").scan(value_format="json", schema=schema, columns=["value"])
+        assert scan.write_parquet(Path(folder) / "rows.parquet") == count
+        return
+    options: dict[str, Any] = {"format": "delta" if job == "delta" else "parquet", "schema": schema}
+    export = client.export(name, f"rows-{count}", folder, partition_by="name" if job == "folders" else None, **options)
+    assert export.run(until="latest").written == count
+
+
+def quix(_job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
+    from quixstreams import Application
+    from quixstreams.sinks.community.file.local import LocalFileSink
+
+    with tempfile.TemporaryDirectory() as state:
+        app = Application(
+            bootstrap, consumer_group=name, state_dir=state, auto_offset_reset="earliest", loglevel="ERROR"
+        )
+        # The sink writes a file for each key, so all rows get one.
+        rows = app.dataframe(app.topic(f"rows-{count}", key_deserializer=same_key()))
+        rows.sink(LocalFileSink(directory=folder, format="parquet"))
+        app.run(count=count)
+    assert any(Path(folder).rglob("*.parquet*"))
+
+
+def same_key() -> Any:
+    """Return a deserializer of Quix Streams that gives all records the same key."""
+    from quixstreams.models import Deserializer
+
+    class SameKey(Deserializer):
+        def __call__(self, *_arguments: Any, **_options: Any) -> bytes:
+            return b"all"
+
+    return SameKey()
+
+
+def main(count: int, runs: int, peer: str | None, write: bool) -> None:
+    """Print the table."""
+    from report import cell, publish, table
+
+    import strandline as sl
+
+    names = (f"export{number}" for number in itertools.count())
+    lines = []
+    with sl.Cluster(isolation="process") as cluster:
+
+        def run(job: str, rows: int) -> tuple[float, float]:
+            with tempfile.TemporaryDirectory() as folder:
+                python = str(peer) if job == "quix" else sys.executable
+                return cost(python, job, cluster.bootstrap_servers, folder, next(names), rows, script=__file__)
+
+        for rows in (FEW, count, 10 * count):
+            run("fill", rows)
+        for job, title in JOBS.items():
+            if job != "quix" or peer:
+                # The first run of a program compiles its modules. Its folders are a part of the work.
+                start = min(run("parquet" if job == "folders" else job, FEW)[0] for _ in range(2))
+                cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
+                larger = [] if job == "quix" else [run(job, 10 * count)[1]]
+                lines.append(
+                    [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
+                )
+                print(*lines[-1], sep=" | ", file=sys.stderr)
+    heads = [f"{count:,} rows", "CPU s a million rows", "memory, MB", "with ten times the rows"]
+    publish("exports", table(heads, lines), write=write)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", type=int, default=2_000_000)
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--quix")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
+    given = parser.parse_args()
+    if given.job:
+        {"quix": quix, "fill": fill}.get(given.job[0], ours)(*given.job[:4], int(given.job[4]))
+    else:
+        main(given.rows, given.runs, given.quix, given.write)

@@ -1,0 +1,195 @@
+"""What a view costs, beside Pathway on the same topic. Prints a table.
+
+views.py [--rows COUNT] [--runs COUNT] [--pathway PYTHON] [--write]
+
+PYTHON is the interpreter of an environment with `pathway`. The topic has orders by id, and a tenth as many customers.
+The result is the sum and the maximum of each customer's current orders. Each job runs in a process of its own.
+"""
+
+import argparse
+import itertools
+import random
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+QUERY = "SELECT customer, sum(amount) AS total, max(amount) AS top FROM latest.{} GROUP BY ALL"
+CHANGES = 1_000
+STEPS = 20
+TITLES = {"by": "view with `by`", "whole": "view without `by`", "pathway": "Pathway"}
+
+
+def view(job: str, bootstrap: str, topic: str, name: str) -> None:
+    import strandline as sl
+
+    sl.connect(bootstrap).view(name, QUERY.format(topic), key="customer", by="customer" if job == "by" else None).run()
+
+
+def pathway(_job: str, bootstrap: str, topic: str, name: str) -> None:
+    import pathway as pw
+
+    class Order(pw.Schema):
+        number: int
+        customer: str
+        amount: int
+
+    settings = {"bootstrap.servers": bootstrap, "group.id": name, "auto.offset.reset": "earliest"}
+    records = pw.io.kafka.read(settings, topic, format="json", schema=Order, autocommit_duration_ms=100)
+    last = {column: pw.reducers.latest(pw.this[column]) for column in ("customer", "amount")}
+    orders = records.groupby(pw.this.number).reduce(**last)
+    sums = {"total": pw.reducers.sum(pw.this.amount), "top": pw.reducers.max(pw.this.amount)}
+    result = orders.groupby(pw.this.customer).reduce(pw.this.customer, **sums)
+    pw.io.kafka.write(result, {"bootstrap.servers": bootstrap}, name, format="json")
+    pw.run(monitoring_level=pw.MonitoringLevel.NONE)
+
+
+def fill(_job: str, bootstrap: str, topic: str, rows: str) -> None:
+    """Create a topic of orders. This has a process of its own, because a child's memory begins at its parent's."""
+    import polars as pl
+
+    import strandline as sl
+
+    count = int(rows)
+    with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
+        client.create_topic(topic, num_partitions=4)
+        for first in range(0, count, 1_000_000):
+            number = pl.int_range(first, min(count, first + 1_000_000))
+            customer = pl.format("c{}", number.hash() % (count // 10))
+            orders = pl.select(number=number, customer=customer, amount=number % 1000)
+            producer.send_table(topic, orders, key="number", key_format="text", keep=True)
+
+
+class Follower:
+    """Changes orders, and waits until the result of a job has the change."""
+
+    def __init__(self, cluster: Any, topic: str, name: str, count: int) -> None:
+        self.producer = cluster.producer(linger_ms=0)
+        self.topic = topic
+        self.result = cluster.create_topic(name, cleanup_policy="compact" if "pathway" not in name else "delete")
+        self.count = count
+        self.read = 0
+        self.chance = random.Random(1)
+        self.marks = (f"{name}-mark{number}" for number in itertools.count())
+
+    def change(self, count: int) -> None:
+        for number in self.chance.sample(range(self.count), count):
+            order = {"number": number, "customer": f"c{self.chance.randrange(self.count // 10)}", "amount": 1}
+            self.producer.send(self.topic, order, key=str(number))
+
+    def send_marks(self, partitions: range) -> set[bytes]:
+        """Send an order of a new customer to each partition, and return these customers."""
+        marks = set()
+        for partition in partitions:
+            number = self.chance.randrange(2**40, 2**50)
+            order = {"number": number, "customer": next(self.marks), "amount": 1}
+            self.producer.send(self.topic, order, key=str(number), partition=partition)
+            marks.add(f'"{order["customer"]}"'.encode())
+        self.producer.flush()
+        return marks
+
+    def wait_for(self, marks: set[bytes]) -> None:
+        while marks:
+            scan = self.result.scan(self.read, columns=["value"])
+            self.read = scan.positions[0]
+            values = b"".join(filter(None, scan.to_pyarrow()["value"].to_pylist()))
+            marks = {mark for mark in marks if mark not in values}
+            time.sleep(0.005)
+
+
+def measure(cluster: Any, python: str, job: str, topic: str, name: str, count: int) -> dict[str, float]:
+    """Return the figures of one run."""
+    from process import cpu_seconds
+
+    follower = Follower(cluster, topic, name, count)
+
+    def seconds_of(work: Callable[[], set[bytes]]) -> float:
+        began = time.monotonic()
+        follower.wait_for(work())
+        return time.monotonic() - began
+
+    def step() -> set[bytes]:
+        follower.change(CHANGES)
+        return follower.send_marks(range(4))
+
+    marks = follower.send_marks(range(4))
+    with subprocess.Popen([python, __file__, "--job", job, cluster.bootstrap_servers, topic, name]) as process:
+        try:
+            figures = {"start": seconds_of(lambda: marks), "start_cpu": cpu_seconds(process.pid)}
+            times = []
+            for _ in range(STEPS):
+                times.append(seconds_of(step))
+                time.sleep(0.15)
+            figures["step_cpu"] = 1000 * (cpu_seconds(process.pid) - figures["start_cpu"]) / STEPS
+            figures["step"] = 1000 * statistics.median(times)
+            delays = []
+            for _ in range(STEPS):
+                time.sleep(follower.chance.random() / 5)
+                delays.append(seconds_of(lambda: follower.send_marks(range(1))))
+            figures["delay"] = 1000 * statistics.median(delays)
+            status = Path(f"/proc/{process.pid}/status").read_text()
+            figures["memory"] = int(status.partition("VmHWM:")[2].split()[0]) / 1e3
+        finally:
+            process.kill()
+    follower.producer.close()
+    return figures
+
+
+def main(count: int, runs: int, peer: str | None, write: bool) -> None:
+    """Print the table."""
+    from report import cell, collected, publish, table
+
+    import strandline as sl
+
+    plans = [("by", count, runs), ("whole", count, runs), ("by", 10 * count, 1)] + [("pathway", count, runs)] * bool(
+        peer
+    )
+    names = (f"result{number}" for number in itertools.count())
+    lines = []
+    with sl.Cluster(isolation="process") as cluster:
+        for rows in (count, 10 * count):
+            fill_command = [
+                sys.executable,
+                __file__,
+                "--job",
+                "fill",
+                cluster.bootstrap_servers,
+                f"orders{rows}",
+                str(rows),
+            ]
+            subprocess.run(fill_command, check=True)
+        for job, rows, times in plans:
+            python = str(peer) if job == "pathway" else sys.executable
+            found = collected(
+                measure(cluster, python, job, f"orders{rows}", job + next(names), rows) for _ in range(times)
+            )
+            figures = ("start_cpu", "start", "step_cpu", "step", "delay", "memory")
+            lines.append([f"{TITLES[job]}, {rows:,} orders", *(cell(found[it]) for it in figures)])
+            print(*lines[-1], sep=" | ", file=sys.stderr)
+    heads = [
+        "",
+        "start, CPU s",
+        "start, s",
+        f"{CHANGES:,} changes, CPU ms",
+        "the same, ms",
+        "one change, ms",
+        "memory, MB",
+    ]
+    publish("views", table(heads, lines), write=write)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--pathway")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    parser.add_argument("--job", nargs=4, help=argparse.SUPPRESS)
+    given = parser.parse_args()
+    if given.job:
+        {"pathway": pathway, "fill": fill}.get(given.job[0], view)(*given.job)
+    else:
+        main(given.rows, given.runs, given.pathway, given.write)
