@@ -122,6 +122,16 @@ def test_a_scan_that_disagrees_sets_the_exit_code(
 
 
 @pytest.mark.usefixtures("few")
+def test_a_view_that_disagrees_sets_the_exit_code(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    original = demo.viewed
+    monkeypatch.setattr(demo, "viewed", lambda cluster: original(cluster)[1:])
+    assert demo.main([]) == 1
+    assert "by the view, and" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("few")
 def test_a_failed_check_sets_the_exit_code(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     def doubled(cluster: sl.Cluster, sent: list[demo.Flight], step: demo.Step, victim: demo.Victim) -> None:
         original(cluster, [*sent, sent[0]], step, victim)
