@@ -170,6 +170,7 @@ class _Steps:
         self._state = self._moved(state)
         self._reader.decided_format = state["value_format"]
         self._commit()
+        log.settle_all()
         runner.note_id_saved()
 
     def _needs_reset(self, problem: str) -> errors.JobError:

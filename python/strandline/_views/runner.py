@@ -142,6 +142,7 @@ class Steps:
         self._state: ViewState = runner.ownership.load(log) or {}
         self._state["run"] = runner.id
         log.commit(self._state)
+        log.settle_all()
         runner.note_id_saved()
         self._load_topic()
 
