@@ -50,10 +50,56 @@ pub fn is_shut_out() -> bool {
     IS_CLOSED.load(Ordering::SeqCst) && !is_thread_of_python()
 }
 
-/// Runs `f`, which may call Python. Returns `None` instead if this thread [is shut out](is_shut_out).
+/// Holds the GIL on a thread of Python until it is dropped.
+///
+/// If this module calls a library that releases the GIL and then calls back, PyO3 still counts the thread as attached, and
+/// `Python::attach` takes nothing. So a callback asks Python itself.
+struct Gil(pyo3::ffi::PyGILState_STATE);
+
+#[allow(unsafe_code)]
+impl Gil {
+    /// Returns `None` if the interpreter is being finalized.
+    fn take() -> Option<Gil> {
+        // SAFETY: neither function needs the GIL, and the second may be called by a thread that holds it.
+        unsafe { (pyo3::ffi::Py_IsInitialized() != 0).then(|| Gil(pyo3::ffi::PyGILState_Ensure())) }
+    }
+}
+
+#[allow(unsafe_code)]
+impl Drop for Gil {
+    fn drop(&mut self) {
+        // SAFETY: the state is that of the matching call in `take`, on this thread.
+        unsafe { pyo3::ffi::PyGILState_Release(self.0) }
+    }
+}
+
+/// A value with objects of Python that another library owns, and may drop with or without the GIL.
+pub struct Lent<T>(Option<T>);
+
+impl<T> Lent<T> {
+    /// Wraps a value.
+    pub fn new(value: T) -> Lent<T> {
+        Lent(Some(value))
+    }
+
+    /// Runs `f` with the value, [unless the interpreter exits](unless_exiting).
+    pub fn with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R> {
+        unless_exiting(|| self.0.as_mut().map(f)).flatten()
+    }
+}
+
+impl<T> Drop for Lent<T> {
+    fn drop(&mut self) {
+        // On other threads, PyO3 releases the objects later.
+        let _gil = is_thread_of_python().then(Gil::take);
+        self.0 = None;
+    }
+}
+
+/// Runs `f`, which may call Python. Returns `None` instead if this thread [is shut out](is_shut_out), or Python has ended.
 pub fn unless_exiting<T>(f: impl FnOnce() -> T) -> Option<T> {
     if is_thread_of_python() {
-        return Some(f());
+        return Gil::take().map(|_gil| f());
     }
     let _visit = Visit::begin();
     (!IS_CLOSED.load(Ordering::SeqCst)).then(f)

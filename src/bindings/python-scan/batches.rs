@@ -194,15 +194,16 @@ impl NativeBatches {
     /// if a thread of another library still reads it.
     #[staticmethod]
     fn guarded<'py>(reader: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyCapsule>> {
-        let mut batches = arrow_input::read(reader)?;
+        let batches = arrow_input::read(reader)?;
         let schema = batches.schema();
+        let mut batches = foreign::Lent::new(batches);
         // An exception needs Python to become text, so that happens behind the gate too.
         let as_text = |error: ArrowError| match error {
             ArrowError::ExternalError(cause) => ArrowError::ExternalError(cause.to_string().into()),
             error => error,
         };
         let next = move || {
-            let read = foreign::unless_exiting(|| batches.next().map(|batch| batch.map_err(as_text)));
+            let read = batches.with(|batches| batches.next().map(|batch| batch.map_err(as_text)));
             read.unwrap_or_else(|| Some(Err(exiting())))
         };
         let guarded = RecordBatchIterator::new(std::iter::from_fn(next), schema);
