@@ -2099,6 +2099,7 @@ class Producer(_Producers):
         key: str | list[str] | None = None,
         key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
         key_schema: Schema | None = None,
+        keep: bool = False,
         keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: ValueFormat | None = None,
@@ -2126,13 +2127,16 @@ class Producer(_Producers):
         key : str or list of str, optional
             A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
             `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
-            Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
+            Unlike in `strandline load`, a number is not sent as text, and the column is not in the value
+            without `keep`.
         key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
             "text" sends the column `key` as text, such as `b"42"`. The last four are as in `send`.
         key_schema : Schema, optional
             The schema of the keys, as in `send`.
+        keep : bool, default False
+            Whether the default value also has the columns of `key` and `timestamp`.
         keep_key : bool, default False
-            Whether the default value also has the columns of the key.
+            The same for the columns of `key` alone.
         value : str or list of str, optional
             Like `key`. By default a JSON object of all columns without another use.
         partition : int or str, optional
@@ -2317,6 +2321,7 @@ class AsyncProducer(_Producers):
         key: str | list[str] | None = None,
         key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
         key_schema: Schema | None = None,
+        keep: bool = False,
         keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: ValueFormat | None = None,
@@ -2334,7 +2339,7 @@ class AsyncProducer(_Producers):
 
         Parameters
         ----------
-        topic, data, key, key_format, key_schema, keep_key, value, value_format, schema
+        topic, data, key, key_format, key_schema, keep, keep_key, value, value_format, schema
             As in `Producer.send_table`.
         partition, timestamp, headers, tombstones, allow_nan, pace
             As in `Producer.send_table`, with the same result and errors.
@@ -3321,6 +3326,7 @@ class Topic:
     def replication_factor(self) -> int:
         """The number of replicas of its partitions."""
     def _denies_writing(self) -> bool: ...
+    def _sibling(self, name: str) -> Topic: ...
     @property
     def record_count(self) -> int:
         """The number of records, counted as by `Admin.count_records`."""

@@ -518,6 +518,7 @@ class Pipeline(BaseJob[PipelineStatus]):
                 writer.retire(output)
             for output in sorted(outputs) if clear else ():
                 topics.clear(writer, output)
+                writer.note_cleared(output)
             # A later reset can still clear the topics that only the function names.
             state["written"] = sorted(outputs)
             writer.write_step([], [], state, {}, {})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -27,11 +28,12 @@ def is_text(kind: pa.DataType) -> bool:
 
 
 def cast(cells: Any, kind: pa.DataType) -> Any:
-    """Cast a column, unless it has integers that look like times in another unit than that of its new type."""
+    """Cast a column. Warn if it has integers that look like times in another unit than that of its new type."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
             if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
-                raise pa.ArrowInvalid(f"{number} looks like a time in {likely[0]}: convert the column to timestamps")
+                problem = f"numbers that look like times in {likely[0]} become {kind}"
+                warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
     return cells.cast(kind)
 
 

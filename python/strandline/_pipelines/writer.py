@@ -16,6 +16,7 @@ from strandline._jobs.log import State, StateFormat, StateLog
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.outputs import for_schema, warn_of_float_keys
 from strandline._pipelines.watermarks import retirement, topic_of
+from strandline._scans import cleared
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -84,6 +85,8 @@ class StepWriter(StateLog[PipelineState]):
         self.spec = spec
         # The outputs whose readers must learn from the next commit that they need not wait for this pipeline.
         self._retired: list[str] = []
+        # The outputs whose records were deleted since the last commit.
+        self._cleared: list[str] = []
         super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
 
     def once_known(self, ask: Callable[[], _T]) -> _T:
@@ -99,10 +102,19 @@ class StepWriter(StateLog[PipelineState]):
 
     def retire(self, output: str) -> None:
         """Publish with the next commit that the pipeline has stopped writing a topic, if it still may."""
+        if self._may_publish(output):
+            self._retired.append(output)
+
+    def note_cleared(self, output: str) -> None:
+        """Publish with the next commit that the records of a topic were deleted on purpose, if it may."""
+        if topics.exists(self.client, output) and self._may_publish(output):
+            self._cleared.append(output)
+
+    def _may_publish(self, output: str) -> bool:
         with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
             marks = self.client.topic(topic_of(output))
-            if marks.partitions and not marks._denies_writing():
-                self._retired.append(output)
+            return marks.num_partitions > 0 and not marks._denies_writing()
+        return False
 
     def has_offsets(self) -> bool:
         """Return whether the pipeline's group has committed offsets."""
@@ -134,9 +146,12 @@ class StepWriter(StateLog[PipelineState]):
         records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
         for topic, (key, text) in records.items():
             self.send_text(topic_of(topic), key, text)
+        for topic in self._cleared:
+            self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
         outputs = {topic: asdict(mark) for topic, mark in marks.items()}
         self.commit({**state, "outputs": outputs}, offsets)
         self._retired = []
+        self._cleared = []
 
     def _send_result(self, topic: str, table: pa.Table) -> None:
         spec = self.spec
@@ -146,7 +161,7 @@ class StepWriter(StateLog[PipelineState]):
         keys = spec.keys_of(topic)
         if marker is not None and pc.all(table[marker].fill_null(False)).as_py():
             # A result that only deletes may have only keys, which must not become the topic's schema.
-            self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), value=keys, tombstones=marker)
+            self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
             return
         warn_of_float_keys(table, keys)
         self.send(

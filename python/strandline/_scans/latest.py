@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from typing import TYPE_CHECKING, Any
 
+from strandline._scans import cleared
 from strandline._strandline import Topic
 from strandline.errors import KafkaError
 
@@ -47,6 +48,9 @@ def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, 
 
 def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
     cut = [(partition, start) for partition, start, _ in records.ranges if start > 0]
+    if cut and isinstance(topic, Topic):
+        on_purpose = cleared.offsets(topic, records)
+        cut = [(partition, start) for partition, start in cut if start > on_purpose.get(partition, 0)]
     if cut and _may_have_retention(topic):
         warnings.warn(
             f"retention or DeleteRecords has deleted the records of {records.topic}-{cut[0][0]} before offset "
@@ -56,7 +60,7 @@ def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
 
 
 def _may_have_retention(topic: Topic | DataDirTopic) -> bool:
-    """Return whether a topic may lose records by itself. Otherwise they were deleted on purpose, as by a `reset`."""
+    """Return whether a topic may lose records by itself. Otherwise they were deleted on purpose."""
     if not isinstance(topic, Topic):
         return True
     try:

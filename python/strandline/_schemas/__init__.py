@@ -1,6 +1,7 @@
 """The schemas that a user declares, in the forms that the writers and the readers need.
 
-`kinds` reads the types of a model or of Arrow, and `texts` writes them in the three languages of a registry.
+`models` lists the fields of a model, and `kinds` reads its types or those of Arrow. `texts` writes them in the three
+languages of a registry, and `columns` as those of a scan.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._optional import needs
-from strandline._schemas import kinds, texts
+from strandline._schemas import columns, kinds, texts
 
 if TYPE_CHECKING:
     import pyarrow
@@ -42,15 +43,20 @@ def has_columns(schema: object) -> bool:
     return kinds.is_model(schema) or (is_arrow and not is_parsed_text(schema))
 
 
-def to_arrow(schema: Any) -> pyarrow.Schema:
-    """Return the schema of a model, or of anything that `pyarrow.schema` takes."""
+def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
+    """Return the schema of a model, or of anything that `pyarrow.schema` takes.
+
+    With `has_notes`, the metadata of a model's fields has their aliases and defaults.
+    """
     pa = needs("pyarrow", "this kind of schema")
     for name, kind in schema.items() if isinstance(schema, dict) else ():
         if isinstance(kind, type):
             raise TypeError(
                 f"field {name} of the schema is {kind.__name__}: a dict needs Arrow's types, such as pa.int64()"
             )
-    return pa.schema(kinds.to_arrow(kinds.of_annotation(schema, "")) if kinds.is_model(schema) else schema)
+    if kinds.is_model(schema):
+        return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), has_notes=has_notes))
+    return pa.schema(schema)
 
 
 def for_scan(schema: object) -> object:
@@ -60,7 +66,7 @@ def for_scan(schema: object) -> object:
     if not has_columns(schema):
         expected = "a pyarrow.Schema, or anything else with __arrow_c_schema__, a pydantic model or a dataclass"
         raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}")
-    return to_arrow(schema)
+    return to_arrow(schema, has_notes=True)
 
 
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
@@ -70,7 +76,7 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
     if isinstance(schema, type) and hasattr(message := getattr(schema, "DESCRIPTOR", None), "full_name"):
         return _of_message(message, form)
     if isinstance(schema, type):
-        kind = kinds.of_annotation(schema, "")
+        kind = texts.as_written(kinds.of_annotation(schema, ""), form)
     elif has_columns(schema):
         name = re.sub(r"^(?=\d)|\W", "_", topic, flags=re.ASCII) + "_key" * is_key
         is_type = isinstance(schema, needs("pyarrow", "a schema of Arrow").DataType)
@@ -80,7 +86,7 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
             "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
         )
         raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}")
-    model = json.dumps(texts.json_schema(kind)) if isinstance(schema, type) else None
+    model = json.dumps(texts.model(kind)) if isinstance(schema, type) or form == "protobuf" else None
     if form == "protobuf":
         text, defaults = texts.protobuf(kind)
         return text, form, None, [], json.dumps(defaults), model

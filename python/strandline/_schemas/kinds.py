@@ -11,11 +11,10 @@ from collections import abc
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from itertools import chain
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
-if TYPE_CHECKING:
-    import pyarrow
+from strandline._schemas.models import ModelField, fields_of
 
 # The default of a field that each value must have.
 REQUIRED = object()
@@ -38,9 +37,10 @@ class Kind:
     is_nullable: bool = False
     # The only values that an enum or a literal allows; none if any value of the type is allowed.
     choices: tuple[Any, ...] = ()
-    # These two belong to a field.
+    # The others belong to a field. `default` is the one that a schema can express.
     name: str = ""
     default: object = REQUIRED
+    of_model: ModelField | None = None
 
 
 _PLAIN = {
@@ -95,7 +95,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         digits, places = found.get("max_digits") or _DIGITS, found.get("decimal_places")
         return Kind("decimal128", (_DIGITS, _PLACES) if places is None else (digits, places))
     if is_model(hint) and hint not in around:
-        fields = [_field(*it, path, (*around, hint)) for it in _fields(hint)]
+        fields = [kind for it in fields_of(hint) if (kind := _field(it, path, (*around, hint))) is not None]
         title = "".join(it if it.isascii() and it.isalnum() else "_" for it in hint.__name__)
         return Kind("struct", parts=tuple(fields), title=title)
     if getattr(hint, "__module__", "").startswith("pydantic"):
@@ -126,31 +126,26 @@ def _union(branches: list[Kind], is_nullable: bool) -> Kind:
     return replace(own[0] if len(own) == 1 else Kind("union", parts=tuple(own)), is_nullable=is_nullable)
 
 
-def _fields(model: Any) -> list[tuple[str, Any, tuple[Any, ...], object]]:
-    """Return the name, the annotation, the constraints and the default of each field."""
-
-    def default(field: Any) -> object:
-        return field.default_factory() if field.default_factory in (list, dict) else field.default
-
-    if hasattr(model, "model_fields"):
-        return [(name, it.annotation, tuple(it.metadata), default(it)) for name, it in model.model_fields.items()]
-    try:
-        hints = get_type_hints(model, include_extras=True)
-    except NameError as error:
-        raise TypeError(f"an annotation of {model.__name__} names a type that its module lacks: {error}") from error
-    return [(it.name, hints[it.name], (), default(it)) for it in dataclasses.fields(model)]
-
-
-def _field(name: str, hint: Any, notes: tuple[Any, ...], default: Any, path: str, around: tuple[type, ...]) -> Kind:
+def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
     """Return a field. It keeps a default that JSON has, and one that may be null has null if it has no other."""
-    kind = of_annotation(hint, f"{path}.{name}".lstrip("."), notes, around)
-    default = default.value if isinstance(default, enum.Enum) else default
-    is_number = type(default) in (int, float) and math.isfinite(default) and kind.word != "decimal128"
+    try:
+        kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.notes, around)
+    except TypeError:
+        if field.is_computed or field.is_excluded:
+            return None
+        raise
+    kind = replace(kind, name=field.name, of_model=field)
+    if field.is_computed:
+        # Only an instance can compute it, so a dict may lack it.
+        return replace(kind, is_nullable=True, default=None)
+    default = field.default.value if isinstance(field.default, enum.Enum) else field.default
+    is_number = isinstance(default, int | float) and type(default) in (int, float) and math.isfinite(default)
     is_empty = type(default) in (list, dict) and not default
-    if is_number or is_empty or (type(default) in (bool, str) and kind.word in ("bool_", "string")):
-        return replace(kind, name=name, default=default)
-    has_none = default is None or default is dataclasses.MISSING or type(default).__name__ == "PydanticUndefinedType"
-    return replace(kind, name=name, default=None if kind.is_nullable and has_none else REQUIRED)
+    is_plain = type(default) in (bool, str) and kind.word in ("bool_", "string")
+    if (is_number and kind.word != "decimal128") or is_empty or is_plain:
+        return replace(kind, default=default)
+    has_none = default is None or default is dataclasses.MISSING
+    return replace(kind, default=None if kind.is_nullable and has_none else REQUIRED)
 
 
 def of_arrow(kind: Any, title: str) -> Kind:
@@ -183,17 +178,6 @@ def of_arrow(kind: Any, title: str) -> Kind:
     if pa.types.is_integer(kind) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
         return Kind(word)
     raise TypeError(f"the schema has the type {kind} in {title}, which cannot be declared: use another one")
-
-
-def to_arrow(kind: Kind) -> pyarrow.DataType:
-    """Return the type of the column that reads a type. Any field may be null, because a record may lack it."""
-    import pyarrow as pa
-
-    if kind.word in ("uuid", "union"):
-        return pa.string()
-    if kind.word == "struct":
-        return pa.struct([(it.name, to_arrow(it)) for it in kind.parts])
-    return getattr(pa, kind.word)(*kind.arguments, *map(to_arrow, kind.parts))
 
 
 def spelled(kind: Kind) -> str:

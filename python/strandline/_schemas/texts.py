@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import warnings
+from dataclasses import replace
 from typing import Any
 
 from strandline._schemas.kinds import REQUIRED, Kind
@@ -22,9 +24,48 @@ _AVRO |= {
 }
 _PROTOBUF = dict.fromkeys(_SHORT, "int32") | {it: it for it in ("int64", "uint32", "uint64", "string")}
 _PROTOBUF |= {"bool_": "bool", "float32": "float", "float64": "double", "binary": "bytes", "uuid": "string"}
+_PROTOBUF |= {"decimal128": "string"}
 _PROTOBUF |= {"timestamp": "google.protobuf.Timestamp", "duration": "google.protobuf.Duration"}
 # The keyword with a type that JSON lacks; `src/formats/codecs/json_schema/mod.rs` reads it.
 _EXACT = "strandline.type"
+_NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+# The number of the first computed field in Protobuf, which leaves room for further fields of the model.
+_COMPUTED = 1000
+
+
+def as_written(kind: Kind, form: str | None) -> Kind:
+    """Return a type whose fields have the names under which they are written, as far as the format allows them."""
+    parts = []
+    for part in (as_written(it, form) for it in kind.parts):
+        field = part.of_model
+        if field is not None and field.is_computed and (problem := _problem(part, form)):
+            warnings.warn(f"the computed field {field.name} is not written: {problem}", stacklevel=1)
+        elif field is not None and field.alias and (form not in ("avro", "protobuf") or _NAME.fullmatch(field.alias)):
+            parts.append(replace(part, name=field.alias))
+        else:
+            parts.append(part)
+    return replace(kind, parts=tuple(parts))
+
+
+def _problem(field: Kind, form: str | None) -> str | None:
+    """Return why a format cannot have a field, if it cannot."""
+    try:
+        if form == "avro":
+            avro(field, set())
+        elif form == "protobuf":
+            protobuf(Kind("struct", parts=(field,), title="_"))
+    except ValueError as error:
+        return str(error)
+    return None
+
+
+def _written(record: Kind) -> list[Kind]:
+    return [it for it in record.parts if not (it.of_model and it.of_model.is_excluded)]
+
+
+def _own_name(field: Kind) -> str | None:
+    """Return the name of a field in Python, if it is written under an alias."""
+    return field.of_model.name if field.of_model and field.of_model.name != field.name else None
 
 
 def _lacks(language: str, field: str, what: str) -> ValueError:
@@ -32,7 +73,7 @@ def _lacks(language: str, field: str, what: str) -> ValueError:
 
 
 def _checked(name: str, language: str) -> str:
-    if not re.fullmatch(r"[A-Za-z_]\w*", name, re.ASCII):
+    if not _NAME.fullmatch(name):
         rule = "has letters without accents, digits and underscores, and does not begin with a digit"
         raise ValueError(f"the schema has the name {name!r}: a name in {language} {rule}")
     return name
@@ -74,11 +115,15 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
     name, is_new = _name(kind, defined, "Avro")
     if not is_new:
         return name
-    fields = [
-        {"name": _checked(it.name, "Avro"), "type": avro(it, defined)}
-        | ({} if it.default is REQUIRED else {"default": it.default})
-        for it in kind.parts
-    ]
+    fields = []
+    for it in _written(kind):
+        field = {"name": _checked(it.name, "Avro"), "type": avro(it, defined)}
+        if it.default is not REQUIRED:
+            field["default"] = it.default
+        if own := _own_name(it):
+            # With it, this version can read the records that have the field under its own name.
+            field["aliases"] = [own]
+        fields.append(field)
     return {"type": "record", "name": name, "fields": fields}
 
 
@@ -105,9 +150,7 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
             name, is_new = _name(kind, defined, "Protobuf")
             if is_new:
                 messages[name] = ""
-                lines = [
-                    f"  {typed(it)} {_checked(it.name, 'Protobuf')} = {at};\n" for at, it in enumerate(kind.parts, 1)
-                ]
+                lines = [f"  {typed(it)} {_checked(it.name, 'Protobuf')} = {at};\n" for at, it in _numbered(kind)]
                 messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
                 defaults.update({f"{name}.{it.name}": it.default for it in kind.parts if it.default is not REQUIRED})
             return name
@@ -130,26 +173,50 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
     return "\n".join([*lines, body]), defaults
 
 
+def _numbered(message: Kind) -> list[tuple[int, Kind]]:
+    """Return the fields that are written, each with its number. An excluded field leaves its number free."""
+    computed = [it for it in message.parts if it.of_model and it.of_model.is_computed]
+    stored = message.parts[: len(message.parts) - len(computed)]
+    numbered = [*enumerate(stored, 1), *enumerate(computed, max(_COMPUTED, len(stored) + 1))]
+    return [(number, it) for number, it in numbered if not (it.of_model and it.of_model.is_excluded)]
+
+
+def model(root: Kind) -> dict[str, Any]:
+    """Return a type as the JSON Schema that `src/formats/codecs/declared/model.rs` reads. It is never registered."""
+    return _described(root, has_notes=True)
+
+
+def _property(field: Kind, has_notes: bool) -> dict[str, Any]:
+    own = _described(field, has_notes)
+    if field.default is not REQUIRED:
+        own["default"] = field.default
+    if has_notes and field.of_model is not None:
+        own |= {"strandline.name": _own_name(field), "strandline.default": field.of_model.default_json()}
+    return own
+
+
 def json_schema(root: Kind) -> dict[str, Any]:
     """Return a type as a JSON Schema, whose objects allow no other properties."""
     return {"$schema": "http://json-schema.org/draft-07/schema#", **_described(root)}
 
 
-def _described(kind: Kind) -> dict[str, Any]:
+def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
     word, parts = kind.word, kind.parts
     own: dict[str, Any] = {"type": {"bool_": "boolean", "float32": "number", "float64": "number"}.get(word, "string")}
     if word == "union":
-        return {"anyOf": [*map(_described, parts), *[{"type": "null"}] * kind.is_nullable]}
+        return {"anyOf": [*(_described(it, has_notes) for it in parts), *[{"type": "null"}] * kind.is_nullable]}
     if word == "struct":
-        properties = {
-            it.name: _described(it) | ({} if it.default is REQUIRED else {"default": it.default}) for it in parts
-        }
+        written = _written(kind)
+        properties = {it.name: _property(it, has_notes) for it in written}
         own = {"title": kind.title, "type": "object", "properties": properties, "additionalProperties": False}
-        own |= {"required": names} if (names := [it.name for it in parts if it.default is REQUIRED]) else {}
+        own |= {"required": names} if (names := [it.name for it in written if it.default is REQUIRED]) else {}
+        if has_notes:
+            excluded = [it for it in parts if it.of_model and it.of_model.is_excluded]
+            own["strandline.excluded"] = [name for it in excluded for name in (it.name, _own_name(it))]
     elif word == "list_":
-        own = {"type": "array", "items": _described(parts[0])}
+        own = {"type": "array", "items": _described(parts[0], has_notes)}
     elif word == "map_":
-        own = {"type": "object", "additionalProperties": _described(parts[1]), _EXACT: "map"}
+        own = {"type": "object", "additionalProperties": _described(parts[1], has_notes), _EXACT: "map"}
         own |= {"propertyNames": _described(parts[0])} if parts[0].word == "string" and parts[0].choices else {}
     elif word == "uint64":
         own = {"type": "integer", _EXACT: word}

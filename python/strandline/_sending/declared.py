@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import dataclasses
 import datetime as dt
-import struct
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
 from strandline._schemas import kinds
+from strandline._sending.models import ModelFields, fields_of
 from strandline._sending.reduction import MISSING, plain
 
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
@@ -19,16 +18,6 @@ _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 def _nanos(duration: dt.timedelta, finer: object = None) -> int:
     micros = (duration.days * 86_400 + duration.seconds) * 10**6 + duration.microseconds
     return micros * 1000 + int(getattr(finer, "nanosecond", 0))
-
-
-def _fields_of(value: Any) -> dict[str, Any] | None:
-    """Return the fields of a model or a dataclass."""
-    kind = type(value)
-    if hasattr(kind, "__pydantic_fields__") or hasattr(kind, "model_fields"):
-        return {name: getattr(value, name) for name in kind.model_fields} | (value.model_extra or {})
-    if dataclasses.is_dataclass(kind):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
-    return None
 
 
 def reduced(value: Any) -> tuple[str, str, Any]:
@@ -53,7 +42,11 @@ def reduced(value: Any) -> tuple[str, str, Any]:
             return ("integer", "", value) if abs(value) < 2**126 else ("digits", str(value), None)
         case _ if hasattr(kind, "SerializeToString"):
             return "message", value.DESCRIPTOR.full_name, value.SerializeToString()
-        case _ if (fields := _fields_of(value)) is not None:
+        case ModelFields():
+            return "model", "", value.fields
+        case _ if (fields := fields_of(value)) is not None:
+            if isinstance(fields, ModelFields):
+                return "model", kind.__name__, fields.fields
             return "record", kind.__name__, fields
         case _ if kind.__name__ == "datetime64" and value.dtype == "M8[ns]" and value.item() is not None:
             return "timestamp", "", value.item()
@@ -62,7 +55,7 @@ def reduced(value: Any) -> tuple[str, str, Any]:
     except TypeError:
         form, simple = "other", None
     if form == "floats":
-        return "value", "", [it for (it,) in struct.iter_unpack("<f", simple)]
+        return "floats", "", simple
     if form in ("value", "nanoseconds"):
         return "value" if form == "value" else "duration", "", simple
     return "other", f"{value!r}", None
@@ -96,15 +89,27 @@ def split(
     if is_alone and named[0] not in others[1]:
         values = [row.get(named[0]) for row in cells]
     elif named:
-        values = [{name: row[name] for name in named if name in row} for row in cells]
+        values = [_with(row, named) for row in cells]
+    elif left_out:
+        values = [_without(row, left_out) for row in cells]
     else:
-        values = (
-            [{name: it for name, it in row.items() if name not in left_out} for row in cells] if left_out else [*rows]
-        )
+        values = [*rows]
     # Inference refuses a table without columns for the value.
     if not is_declared and not any(values):
         return None
     return values, [{name: row.get(name) for name in used} for row in cells]
+
+
+def _with(row: Mapping[Any, Any], names: list[str]) -> Mapping[Any, Any]:
+    if type(row) is ModelFields:
+        return row.only(lambda own: not own.isdisjoint(names))
+    return {name: row[name] for name in names if name in row}
+
+
+def _without(row: Mapping[Any, Any], names: set[str]) -> Mapping[Any, Any]:
+    if type(row) is ModelFields:
+        return row.only(names.isdisjoint)
+    return {name: it for name, it in row.items() if name not in names}
 
 
 def _cells(row: Any) -> Mapping[Any, Any]:
@@ -114,7 +119,7 @@ def _cells(row: Any) -> Mapping[Any, Any]:
             for it in row.DESCRIPTOR.fields
             if not it.has_presence or row.HasField(it.name)
         }
-    if (fields := row if isinstance(row, Mapping) else _fields_of(row)) is None:
+    if (fields := row if isinstance(row, Mapping) else fields_of(row)) is None:
         raise TypeError(f"a row is {type(row).__name__}: it must be a dict, a model or a dataclass")
     return fields
 

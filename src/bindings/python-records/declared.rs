@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_codecs::declared::{Declaration, Declared, Fit, language, latest_format};
+use strandline_codecs::declared::{Declaration, Declared, Fit, Warnings, language, latest_format};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_source::{self as source, Source};
@@ -158,7 +158,12 @@ impl Schemas {
             let mut out = Vec::with_capacity(512);
             out.extend_from_slice(declared.prefix());
             let misfit = |problem| PyValueError::new_err(format!("the {what} does not fit its schema: {problem}"));
-            Ok(objects::write(declared, value, Fit::Exact, &mut out)?.map(|()| out).map_err(misfit))
+            let mut warnings = Warnings::new();
+            let written = objects::write(declared, value, Fit::Exact, &mut out, &mut warnings)?;
+            if written.is_ok() && !warnings.is_empty() {
+                source::warn(py, &Vec::from_iter(warnings.into_values()))?;
+            }
+            Ok(written.map(|()| out).map_err(misfit))
         };
         let registry = || cluster.registry().ok_or_else(source::no_registry);
         if let Some(declared) = self.declared(cluster, topic, encoding)? {

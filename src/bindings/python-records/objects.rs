@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyType};
 use pyo3::{PyTypeInfo, intern};
-use strandline_codecs::declared::{Datum, Declared, Each, Fit, Parts};
+use strandline_codecs::declared::{Datum, Declared, Each, Fit, Parts, Place, Warnings, short_float};
 use strandline_python_names as names;
 
 type Written = Result<(), String>;
@@ -25,10 +25,16 @@ static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
 ///
 /// # Errors
 /// An interrupt, such as Ctrl-C.
-pub(crate) fn write(declared: &Declared, value: &Bound<'_, PyAny>, fit: Fit, out: &mut Vec<u8>) -> PyResult<Written> {
-    let interrupt = RefCell::new(None);
-    let written = Object(value, &interrupt).visit(|datum| declared.write(datum, fit, out));
-    interrupt.into_inner().map_or(Ok(written), Err)
+pub(crate) fn write(
+    declared: &Declared,
+    value: &Bound<'_, PyAny>,
+    fit: Fit,
+    out: &mut Vec<u8>,
+    warnings: &mut Warnings,
+) -> PyResult<Written> {
+    let visit = Visit { is_json: declared.is_json(), interrupt: RefCell::new(None) };
+    let written = Object(value, &visit).visit(|datum| declared.write(datum, fit, out, warnings));
+    visit.interrupt.into_inner().map_or(Ok(written), Err)
 }
 
 /// Returns a copy that later changes of the dicts and lists in a value do not reach. Returns `None` if the value has another
@@ -52,8 +58,63 @@ fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bou
     value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
 }
 
-/// An object, with the place for an interrupt that occurs while it is read.
-struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a RefCell<Option<PyErr>>);
+/// What all parts of one value share.
+struct Visit {
+    /// Whether it is written as JSON.
+    is_json: bool,
+    /// An interrupt that has occurred while it was read.
+    interrupt: RefCell<Option<PyErr>>,
+}
+
+/// The bytes of an array of float32.
+struct Floats<'a>(&'a [u8], &'a Visit);
+
+impl Parts for Floats<'_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        let datum = |number: f32| if self.1.is_json { short_float(number) } else { Datum::Float(number.into()) };
+        self.0.as_chunks().0.iter().try_for_each(|bytes| each(Datum::Null, datum(f32::from_le_bytes(*bytes))))
+    }
+}
+
+/// A field of a pydantic model, as `ModelField` in `python/strandline/_sending/models.py` has it.
+#[derive(FromPyObject)]
+struct ModelField<'py> {
+    name: String,
+    written_name: String,
+    is_excluded: bool,
+    is_computed: bool,
+    value: Bound<'py, PyAny>,
+}
+
+/// A model that is written with other fields or names than it has in Python.
+struct Model<'a, 'py>(Vec<ModelField<'py>>, &'a Visit);
+
+impl Parts for Model<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        self.each_field(&|_| Place::Unnamed, each)
+    }
+
+    /// A schema that was not generated from the model may have a field under its own name, may lack a computed one, and may
+    /// require an excluded one.
+    fn each_field(&self, place: &dyn Fn(&str) -> Place, each: Each<'_>) -> Written {
+        let is_named = |name: &&String| matches!(place(name), Place::Required | Place::Optional);
+        for field in &self.0 {
+            let name = [&field.written_name, &field.name].into_iter().find(is_named).unwrap_or(&field.written_name);
+            let is_left_out = match place(name) {
+                Place::Required => false,
+                Place::Optional | Place::Unnamed => field.is_excluded,
+                Place::Lacking => field.is_excluded || field.is_computed,
+            };
+            if !is_left_out {
+                Object(&field.value, self.1).visit(|value| each(Datum::Text(name), value))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An object within a value.
+struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a Visit);
 
 impl Parts for Object<'_, '_> {
     fn each(&self, each: Each<'_>) -> Written {
@@ -106,7 +167,7 @@ impl Object<'_, '_> {
     fn failure(&self, error: PyErr) -> String {
         let shown = format!("an object that raises {error}");
         if !error.is_instance_of::<PyException>(self.0.py()) {
-            self.1.replace(Some(error));
+            self.1.interrupt.replace(Some(error));
         }
         shown
     }
@@ -136,6 +197,8 @@ impl Object<'_, '_> {
         Ok(match form.to_str()? {
             "value" => inner.visit(take),
             "record" => take(Datum::Map(&inner, name)),
+            "model" => take(Datum::Map(&Model(simple.extract()?, self.1), name)),
+            "floats" => take(Datum::List(&Floats(simple.extract()?, self.1))),
             "message" => take(Datum::Message(name, simple.extract()?)),
             "uuid" => take(Datum::Uuid(simple.extract()?)),
             "integer" => take(Datum::Int(simple.extract()?)),

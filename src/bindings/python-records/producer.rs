@@ -349,13 +349,16 @@ faces! {
         /// key : str or list of str, optional
         ///     A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
         ///     `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
-        ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
+        ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value
+        ///     without `keep`.
         /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
         ///     "text" sends the column `key` as text, such as `b"42"`. The last four are as in `send`.
         /// key_schema : Schema, optional
         ///     The schema of the keys, as in `send`.
+        /// keep : bool, default False
+        ///     Whether the default value also has the columns of `key` and `timestamp`.
         /// keep_key : bool, default False
-        ///     Whether the default value also has the columns of the key.
+        ///     The same for the columns of `key` alone.
         /// value : str or list of str, optional
         ///     Like `key`. By default a JSON object of all columns without another use.
         /// partition : int or str, optional
@@ -414,8 +417,9 @@ faces! {
         /// >>> copied.rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, key_format=None, key_schema=None, keep_key=false, value=None, value_format=None,
-            schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
+            topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+            value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
+            pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -426,6 +430,7 @@ faces! {
             key: Option<&Bound<'py, PyAny>>,
             key_format: Option<&str>,
             key_schema: Option<&Bound<'py, PyAny>>,
+            keep: bool,
             keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
             value_format: Option<&str>,
@@ -438,7 +443,7 @@ faces! {
             pace: Option<f64>,
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
-            let options = TableOptions { tombstones, allow_nan, ..options };
+            let options = TableOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
             let key = Encoding::key(key_format, key_schema);
             let value = Encoding::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };
@@ -574,7 +579,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, key_format, key_schema, keep_key, value, value_format, schema
+        /// topic, data, key, key_format, key_schema, keep, keep_key, value, value_format, schema
         ///     As in `Producer.send_table`.
         /// partition, timestamp, headers, tombstones, allow_nan, pace
         ///     As in `Producer.send_table`, with the same result and errors.
@@ -590,8 +595,9 @@ faces! {
         /// >>> asyncio.run(main()).rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, key_format=None, key_schema=None, keep_key=false, value=None, value_format=None,
-            schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false, pace=None
+            topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+            value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
+            pace=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -601,6 +607,7 @@ faces! {
             key: Option<&Bound<'py, PyAny>>,
             key_format: Option<&str>,
             key_schema: Option<&Bound<'py, PyAny>>,
+            keep: bool,
             keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
             value_format: Option<&str>,
@@ -613,7 +620,7 @@ faces! {
             pace: Option<f64>,
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
-            let options = TableOptions { tombstones, allow_nan, ..options };
+            let options = TableOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
             let key = Encoding::key(key_format, key_schema);
             let value = Encoding::value(value_format, schema);
             let arguments = Arguments { topic, options, keep_key, key, value, pace };

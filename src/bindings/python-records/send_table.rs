@@ -1,12 +1,10 @@
 //! A table as records: the implementation of `Producer.send_table`.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use arrow_array::builder::LargeBinaryBuilder;
-use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
-use arrow_schema::{ArrowError, DataType, Field};
+use arrow_array::{RecordBatch, RecordBatchIterator, RecordBatchOptions, RecordBatchReader};
+use arrow_schema::ArrowError;
 use futures_util::future::BoxFuture;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -14,7 +12,7 @@ use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 use strandline_client::producer::bulk::BulkReport;
 use strandline_client::producer::{Bulk, Unseen};
 use strandline_codecs::Error;
-use strandline_codecs::declared::{Declared, ENCODED, Fit};
+use strandline_codecs::declared::{Declared, EncodedValues, Fit};
 use strandline_common::ids::Timestamp;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -27,7 +25,7 @@ use strandline_python_scan::table_spec::{Batches, TableSpec};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
-use strandline_scan::plan::{HAS_TIMESTAMP, Made, Placed};
+use strandline_scan::plan::{Made, Placed};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{FetchSource, Pace, SendError, TableOptions, TablePlan, TableSender};
 
@@ -84,8 +82,6 @@ fn made(given: Option<&Bound<'_, PyAny>>, what: &str, default: Made) -> PyResult
 
 /// How long a thread sends a table before it checks whether the call was cancelled.
 const STEP: Duration = Duration::from_millis(100);
-/// The name of the column with the values of rows that were objects.
-const VALUES: &str = "__encoded_values__";
 
 /// Where the schema of a table's keys or values comes from.
 enum Schema {
@@ -97,9 +93,31 @@ enum Schema {
 
 /// The data of a table.
 enum Rows {
-    Read(Batches, TableOptions),
+    Read(Read),
+    /// A scan that is checked before it is read, which takes too long for an event loop.
+    Scan(Py<PyAny>, TableSpec),
     /// A list that is read once the latest schema of its topic is known, because it needs no inference if it fits that schema.
     Objects(Py<PyAny>, TableSpec, SchemaType),
+}
+
+/// The columns of a table, and their use.
+struct Read {
+    batches: Batches,
+    options: TableOptions,
+    /// The values if the rows were objects, and whether they have the column of timestamps as a field.
+    values: Option<(EncodedValues, bool)>,
+}
+
+impl Read {
+    fn new(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
+        let (batches, options) = spec.apply(arrow_input::import(data, spec)?)?;
+        Ok(Read { batches, options, values: None })
+    }
+
+    /// Like [`Read::new`], but a scan gets columns that fit all its values. This may read the whole scan.
+    fn checked(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
+        Read::new(&names::frames::checked.call(data.py(), (data,))?, spec)
+    }
 }
 
 /// A table that is ready to be sent.
@@ -164,7 +182,7 @@ impl Table {
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
                 let read = if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None };
-                read.map(|(batches, options)| Rows::Read(batches, options))
+                read.map(Rows::Read)
             }
             Schema::OfTopic(kind)
                 if is_list && *kind != SchemaType::Json && !matches!(spec.options.value, Made::Column(_)) =>
@@ -174,17 +192,19 @@ impl Table {
             }
             _ => None,
         };
+        // The wider columns of a checked scan may not fit a schema that takes those which the scan shows.
+        let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
         let rows = match read {
             Some(rows) => rows,
+            None if is_checked && !waits && data.is_instance(names::scan::Scan.get(py)?)? => {
+                Rows::Scan(data.clone().unbind(), spec.clone())
+            }
             None => {
-                // This may read a whole scan. Its wider columns may not fit a schema that takes those which the scan shows.
-                let is_checked = waits && !matches!(schemas[1], Schema::OfTopic(_));
-                let data = if is_checked { names::frames::checked.call(py, (data,))? } else { data.clone() };
-                let (batches, options) = spec.apply(arrow_input::import(&data, &spec)?)?;
+                let read = if is_checked { Read::checked(data, &spec)? } else { Read::new(data, &spec)? };
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
-                    TablePlan::new(&batches.schema(), &options).map_err(error)?;
+                    TablePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
                 }
-                Rows::Read(batches, options)
+                Rows::Read(read)
             }
         };
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
@@ -217,23 +237,24 @@ impl Table {
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
         let Table { inner, topic, rows, mut schemas, records, pace } = self;
         let registry = || inner.source.registry().ok_or_else(|| SendError::Invalid("there is no registry".to_owned()));
-        let (batches, options) = match rows {
-            Rows::Read(batches, options) => (batches, options),
+        let Read { batches, options, values } = match rows {
+            Rows::Read(read) => read,
+            Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Inference reports a registry that refuses, after it has checked the rows.
                 let latest = match thread.wait(Declared::latest(registry()?, (&topic, false), kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
-                    latest => latest.ok().flatten().filter(Declared::is_unambiguous),
+                    latest => latest.ok().flatten().filter(Declared::is_unambiguous).map(Arc::new),
                 };
                 Python::attach(|py| {
                     let rows = rows.into_bound(py);
                     if let Some(latest) = latest
                         && let Some(read) = of_objects(&rows, &spec, &latest, Fit::Inferred)?
                     {
-                        schemas[1] = Schema::Declared(Arc::new(latest));
+                        schemas[1] = Schema::Declared(latest);
                         return Ok(read);
                     }
-                    spec.apply(arrow_input::import(&rows, &spec)?)
+                    Read::new(&rows, &spec)
                 })?
             }
         };
@@ -253,6 +274,9 @@ impl Table {
             };
         }
         let mut plan = TablePlan::declared(&columns, &options, declared.clone())?;
+        if let Some((values, has_timestamp)) = values {
+            plan = plan.with_values(values, has_timestamp);
+        }
         for (own, is_key) in declared.iter().zip([true, false]) {
             if let Some(own) = own.as_ref().filter(|it| it.needs_id()) {
                 thread.wait(own.register(registry()?, (&topic, is_key)))??;
@@ -364,17 +388,13 @@ impl Thread<'_> {
     }
 }
 
-/// Writes the values of rows that are objects. Returns them as a column beside the columns that have other uses; `None` if
+/// Writes the values of rows that are objects. Returns them with the columns that have other uses; `None` if
 /// inference must decide about a row.
-fn of_objects(
-    rows: &Bound<'_, PyAny>,
-    spec: &TableSpec,
-    declared: &Declared,
-    fit: Fit,
-) -> PyResult<Option<(Batches, TableOptions)>> {
+fn of_objects(rows: &Bound<'_, PyAny>, spec: &TableSpec, declared: &Arc<Declared>, fit: Fit) -> PyResult<Option<Read>> {
     let (py, given) = (rows.py(), &spec.options);
     let mut others = spec.clone();
     others.options.value = Made::Null;
+    others.options.keeps_timestamp = false;
     let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
     let kept = declared.fields().filter(|_| fit == Fit::Exact).unwrap_or_default();
     let (is_alone, is_declared) = (matches!(given.value, Made::Column(_)), fit == Fit::Exact);
@@ -383,41 +403,25 @@ fn of_objects(
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
         return Ok(None);
     };
-    let (mut cells, mut out) = (LargeBinaryBuilder::new(), Vec::new());
+    let mut encoded = EncodedValues::new(declared.clone());
     for value in &values {
         py.check_signals()?;
-        out.clear();
-        out.push(0);
-        match objects::write(declared, &value, fit, &mut out)? {
-            _ if value.is_none() => cells.append_null(),
-            Ok(()) => cells.append_value(&out),
-            Err(_) if !is_declared => return Ok(None),
-            Err(problem) => cells.append_value(format!("\u{1}{problem}")),
+        if value.is_none() {
+            encoded.push_null();
+        } else if !encoded.push(|out, warnings| objects::write(declared, &value, fit, out, warnings))? && !is_declared {
+            return Ok(None);
         }
     }
-    let cells: ArrayRef = Arc::new(cells.finish());
-    let has_time = given.timestamp.as_ref().is_some_and(|it| given.value.names().contains(it) || kept.contains(it));
-    let notes = [("ARROW:extension:name", ENCODED)].into_iter().chain(has_time.then_some((HAS_TIMESTAMP, "")));
-    let notes: HashMap<String, String> = notes.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    let field = Arc::new(Field::new(VALUES, DataType::LargeBinary, true).with_metadata(notes));
-    let (mut fields, mut options) = (vec![field], others.options.clone());
-    let mut batches = vec![Ok(Vec::new())];
+    let is_field = |name: &String| given.keeps_timestamp || given.value.names().contains(name) || kept.contains(name);
+    let encoded = Some((encoded, given.timestamp.as_ref().is_some_and(is_field)));
     if !used.is_empty() {
-        let read;
-        (read, options) = others.apply(arrow_input::import(&rest, &others)?)?;
-        fields.extend(read.schema().fields().iter().cloned());
-        batches = read.map(|batch| batch.map(|batch| batch.columns().to_vec())).collect();
+        return Ok(Some(Read { values: encoded, ..Read::new(&rest, &others)? }));
     }
-    options.value = Made::Column(VALUES.to_owned());
-    let mut start = 0;
-    let batches = batches.into_iter().map(move |columns| {
-        let columns: Vec<ArrayRef> = columns?;
-        let count = columns.first().map_or(cells.len(), |column| column.len());
-        start += count;
-        // The plan uses only the schema of the reader, not the names in its batches.
-        RecordBatch::try_from_iter([cells.slice(start - count, count)].into_iter().chain(columns).map(|it| ("", it)))
-    });
-    Ok(Some((Box::new(RecordBatchIterator::new(batches, Arc::new(arrow_schema::Schema::new(fields)))), options)))
+    let schema = Arc::new(arrow_schema::Schema::empty());
+    let count = RecordBatchOptions::new().with_row_count(Some(values.len()));
+    let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &count);
+    let batches = Box::new(RecordBatchIterator::new([batch], schema));
+    Ok(Some(Read { batches, options: others.options.clone(), values: encoded }))
 }
 
 /// Return the first row of a table that does not fit a schema, with the reason; `None` if all fit. Nothing is registered.

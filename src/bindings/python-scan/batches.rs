@@ -45,7 +45,7 @@ pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Ite
 fn warn_of_all(py: Python<'_>, topic: &str, notices: &Notices) -> PyResult<()> {
     warn(py, topic, &notices.left_out)?;
     warn_of_untyped(py, &notices.untyped)?;
-    source::warn(py, &Vec::from_iter(notices.warnings.iter().cloned()))
+    source::warn(py, &notices.all_warnings())
 }
 
 fn exiting() -> ArrowError {

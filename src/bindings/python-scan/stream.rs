@@ -107,7 +107,7 @@ impl Inner {
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         let warnings: Vec<String> =
-            follow.notices().warnings.iter().filter(|it| known.insert((*it).clone())).cloned().collect();
+            follow.notices().all_warnings().into_iter().filter(|it| known.insert(it.clone())).collect();
         drop(known);
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.

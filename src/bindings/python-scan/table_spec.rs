@@ -28,8 +28,9 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
-    /// Checks the formats of the key and the value against the other options.
-    pub fn new(mut options: TableOptions, key_format: &str, keep: bool, format: &str) -> PyResult<TableSpec> {
+    /// Checks the formats of the key and the value against the other options. `keep=True` is
+    /// [`TableOptions::keeps_timestamp`], which keeps the key too.
+    pub fn new(mut options: TableOptions, key_format: &str, keep_key: bool, format: &str) -> PyResult<TableSpec> {
         let refused = |sentence: String| Err(PyValueError::new_err(sentence));
         let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
@@ -37,16 +38,19 @@ impl TableSpec {
                 "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
             ));
         }
-        if options.key == Made::Null && (keep || key_format == "text") {
+        if options.key == Made::Null && (keep_key || key_format == "text") {
             return refused("key_format and keep_key need a key: name its column with key=".to_owned());
         }
-        if keep && options.value != Made::Rest {
+        if options.keeps_timestamp && options.value != Made::Rest {
+            return refused("keep works only without value: name the columns in value instead".to_owned());
+        }
+        if keep_key && options.value != Made::Rest {
             return refused("keep_key works only without value: name the key's column in value instead".to_owned());
         }
         if options.allow_nan && format != "json" {
             return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
         }
-        if keep {
+        if keep_key || (options.keeps_timestamp && options.key != Made::Null) {
             options.value = Made::RestAndKey;
         }
         Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text", pace: None })

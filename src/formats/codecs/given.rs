@@ -167,7 +167,7 @@ pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType 
 }
 
 /// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted. For Protobuf,
-/// which lacks decimals and dates, it has the types to which they are converted.
+/// which lacks dates, it has the type to which they are converted.
 pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
     fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
         let field = |it: &Field| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type()), is_protobuf));
@@ -180,9 +180,6 @@ pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
             Boolean => ("bool_".to_owned(), String::new()),
             Struct(own) => ("struct".to_owned(), fields(&mut own.iter().map(AsRef::as_ref), is_protobuf)),
             List(item) => ("list_".to_owned(), spelled(item.data_type(), is_protobuf)),
-            Decimal32(..) | Decimal64(..) | Decimal128(..) | Decimal256(..) if is_protobuf => {
-                ("float64".to_owned(), String::new())
-            }
             Date32 | Date64 if is_protobuf => ("timestamp".to_owned(), "\"us\", \"UTC\"".to_owned()),
             Timestamp(own, zone) => ("timestamp".to_owned(), unit(own) + if zone.is_some() { ", \"UTC\"" } else { "" }),
             Duration(own) => ("duration".to_owned(), unit(own)),

@@ -2,16 +2,17 @@
 //!
 //! | folder or file | what is in it |
 //! |---|---|
-//! | `avro`, `protobuf`, [`json_schema`] | one format each: its columns (`types`), reading (`plan`), writing (`write`), its next version (`evolve`) |
+//! | `avro`, `protobuf`, [`json_schema`] | one format each: its columns (`types`), reading (`plan`), its schema for a frame (`recipe`, `evolve`) |
 //! | `debezium` | changes of a database: the row, the operation and the time |
-//! | [`declared`] | writing objects, rows and JSON under a schema that is known; all other writing infers one |
+//! | [`declared`] | the one writer of Avro and Protobuf, and that of JSON under a declared schema |
 //! | [`catalog`] | the schemas, which are requested when the first value with one is read |
 //! | `columns`, [`infer`] | the columns of one schema, and of a topic: those of all its schemas |
 //! | `builder`, `plan`, `cells` | from the values of a record batch to these columns: [`SchemaBuilder`] |
 //! | `decoded`, `budget` | what all decoders share, and what a value may cost |
 //! | `logical`, `texts`, `json_text` | dates, times and decimals; values as JSON |
 //! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
-//! | [`given`], `write_cells` | the columns of a frame that is sent, and their cells as the types of fields |
+//! | [`given`], `write_cells` | the columns of a frame that is sent, and their casts |
+//! | `presets` | the defaults of a model, for the fields that a schema lacks |
 //! | `results` | the columns of a pipeline that have had no value |
 
 pub mod alone;
@@ -30,24 +31,22 @@ pub mod json_schema;
 mod json_text;
 mod logical;
 mod plan;
+mod presets;
 mod protobuf;
 mod results;
 mod texts;
 mod write_cells;
 
-use std::collections::BTreeSet;
-
-use arrow_array::ArrayRef;
-use arrow_schema::{ArrowError, DataType};
+use arrow_schema::ArrowError;
 use strandline_columns::encoder::Written;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
 pub use self::alone::single;
-pub use self::avro::recipe::AvroRecipe;
+pub use self::avro::recipe::avro_rows;
 pub use self::builder::{Finished, SchemaBuilder};
 pub use self::decoded::KEY;
 pub use self::json_text::json_text;
-pub use self::protobuf::recipe::{Newest, ProtobufRecipe};
+pub use self::protobuf::recipe::{Newest, protobuf_rows};
 pub use self::results::written_columns;
 pub use self::write_cells::recast;
 
@@ -63,24 +62,6 @@ pub enum Error {
     /// An Arrow error.
     #[error(transparent)]
     Arrow(#[from] ArrowError),
-}
-
-/// How rows become values with a schema.
-pub trait WritesRows: std::fmt::Debug + Send + Sync {
-    /// The indexes of the columns in the table.
-    fn columns(&self) -> &[usize];
-
-    /// The types to which the columns are [`recast`].
-    fn kinds(&self) -> &[DataType];
-
-    /// Writes the value of a row from columns that were cast. Returns `false` if the record has no value.
-    ///
-    /// # Errors
-    /// Why it cannot be written.
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String>;
-
-    /// Returns the warnings about values that may be meant otherwise than they were written.
-    fn warnings(&self) -> BTreeSet<String>;
 }
 
 /// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the

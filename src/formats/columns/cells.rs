@@ -12,6 +12,7 @@ use strandline_json::{Lead, Reader, Type, number, raw};
 
 use crate::arrays::{byte_array_as, map_array};
 use crate::decoder::Misfit;
+use crate::model;
 use crate::modes::Inferred;
 use crate::scalars::{self, Double, Parse, Rules};
 use crate::types::{flat, item_of, mistaken_unit};
@@ -75,20 +76,34 @@ struct Column {
     path: String,
     /// Whether a number in it is still checked for the unit of time that it suggests.
     checks_unit: bool,
+    /// The [`Target::rank`] of the name under which its last cell was read.
+    rank: u32,
+}
+
+/// The column for a name.
+#[derive(Clone, Copy)]
+struct Target {
+    index: u32,
+    /// The position of the name among those of the column. If an object has several of them, the first one counts.
+    rank: u32,
 }
 
 /// The columns of an object.
 pub(crate) struct Object {
     columns: Vec<Column>,
-    by_name: HashMap<Vec<u8>, usize>,
+    /// Empty if there are few columns, and each has only its own name.
+    by_name: HashMap<Vec<u8>, Target>,
+    has_aliases: bool,
     /// The fields of the last objects in their order, each with its column if it has one. Most objects have the same.
-    expected: Vec<(Lead, Option<usize>)>,
+    expected: Vec<(Lead, Option<Target>)>,
     /// What is before the name of a field in its path.
     prefix: String,
     /// Whether a field without a column must be reported.
     notes_others: bool,
     /// The columns that cannot be null.
     required: Vec<usize>,
+    /// The columns with a default, and its JSON.
+    defaults: Vec<(usize, String)>,
 }
 
 impl Column {
@@ -117,7 +132,7 @@ impl Column {
         };
         let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
         let (nulls, field, path) = (NullBufferBuilder::new(0), field.clone(), path.to_owned());
-        Column { cells, rows: 0, nulls, field, kind, path, checks_unit }
+        Column { cells, rows: 0, nulls, field, kind, path, checks_unit, rank: 0 }
     }
 
     /// Adds a null, whether the column allows it or not: the cell around it may be null too.
@@ -336,10 +351,13 @@ pub(crate) fn is_unreadable(value: &[u8]) -> bool {
 impl Object {
     pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, notes_others: bool) -> Object {
         let columns = fields.iter().map(|field| Column::new(field, &format!("{prefix}{}", field.name()), rules));
-        let names = fields.iter().enumerate().rev().map(|(index, field)| (field.name().clone().into_bytes(), index));
+        let has_aliases = fields.iter().any(|field| model::names(field).is_some());
+        let default = |(index, field): (usize, &FieldRef)| Some((index, model::default_json(field)?.to_owned()));
         Object {
             columns: columns.collect(),
-            by_name: if fields.len() < MANY { HashMap::new() } else { names.collect() },
+            by_name: if has_aliases || fields.len() >= MANY { targets(fields) } else { HashMap::new() },
+            has_aliases,
+            defaults: fields.iter().enumerate().filter_map(default).collect(),
             expected: Vec::new(),
             prefix: prefix.to_owned(),
             notes_others,
@@ -360,19 +378,34 @@ impl Object {
                 _ if json.closes(b'}')? || position > 0 && !json.more(b'}')? => break,
                 _ => self.read_name(json, before, position, guess, notes)?,
             };
-            let Some(index) = column else {
+            let Some(Target { index, rank }) = column else {
                 json.skip()?;
                 continue;
             };
+            let index = index as usize;
             let column = &mut self.columns[index];
             if column.rows > row {
+                if rank > column.rank {
+                    json.skip()?;
+                    continue;
+                }
                 forget(column, row, start, notes);
                 filled -= 1;
             }
+            column.rank = rank;
             column.read(json, notes)?;
             (filled, guess) = (filled + 1, index + 1);
         }
         if filled < self.columns.len() {
+            for (index, default) in &self.defaults {
+                let column = &mut self.columns[*index];
+                // A default that does not fit its column is null, and no fault of the record.
+                if column.rows == row
+                    && column.read(&mut Reader::new(default.as_bytes()), &mut Notes::default()).is_none()
+                {
+                    column.truncate(row);
+                }
+            }
             if let Some(index) = self.required.iter().find(|index| self.columns[**index].rows == row) {
                 return self.columns[*index].null(notes);
             }
@@ -389,7 +422,7 @@ impl Object {
         position: usize,
         guess: usize,
         notes: &mut Notes,
-    ) -> Option<Option<usize>> {
+    ) -> Option<Option<Target>> {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
         if column.is_none() && (self.notes_others || !name.is_ascii() || name.contains(&0)) {
@@ -414,15 +447,16 @@ impl Object {
         Some(column)
     }
 
-    /// Returns the index of the column with this name, which is probably `guess`.
+    /// Returns the column for a name, whose index is probably `guess`.
     #[inline]
-    fn find(&self, name: &[u8], guess: usize) -> Option<usize> {
+    fn find(&self, name: &[u8], guess: usize) -> Option<Target> {
         let has_name = |column: &Column| column.field.name().as_bytes() == name;
-        match self.columns.get(guess) {
-            Some(column) if has_name(column) => Some(guess),
-            _ if self.columns.len() < MANY => self.columns.iter().position(has_name),
-            _ => self.by_name.get(name).copied(),
-        }
+        let index = match self.columns.get(guess) {
+            Some(column) if !self.has_aliases && has_name(column) => guess,
+            _ if self.by_name.is_empty() => self.columns.iter().position(has_name)?,
+            _ => return self.by_name.get(name).copied(),
+        };
+        Some(Target { index: index as u32, rank: 0 })
     }
 
     /// Adds null to the columns that lack this row.
@@ -437,6 +471,22 @@ impl Object {
     pub(crate) fn finish(self) -> Result<Vec<ArrayRef>, ArrowError> {
         self.columns.into_iter().map(Column::finish).collect()
     }
+}
+
+/// Returns the column for each name. A name that several columns have belongs to the one for which it has the lowest rank.
+fn targets(fields: &Fields) -> HashMap<Vec<u8>, Target> {
+    let mut targets: HashMap<Vec<u8>, Target> = HashMap::with_capacity(fields.len());
+    for (index, field) in (0..).zip(fields) {
+        let names = model::names(field).unwrap_or_else(|| vec![field.name().clone()]);
+        for (rank, name) in (0..).zip(names) {
+            let target = Target { index, rank };
+            let known = targets.entry(name.into_bytes()).or_insert(target);
+            if rank < known.rank {
+                *known = target;
+            }
+        }
+    }
+    targets
 }
 
 /// Drops the cell and the misfits of a field in the object that begins at `start`: of two fields with one name, the last

@@ -10,6 +10,7 @@
 //! | `values` | what is in front of a value, and why one is no object |
 //! | [`encoder`] | from columns to values |
 //! | `arrays` | the arrays of text, bytes and maps, for all builders of columns |
+//! | [`model`] | the aliases, the defaults and the choices of a model's fields |
 //! | `modes` | the layout of bytes, and the origin of the types |
 
 mod arrays;
@@ -19,6 +20,7 @@ mod decoder;
 pub mod encoder;
 mod infer;
 pub mod join;
+pub mod model;
 mod modes;
 mod moment;
 mod scalars;

@@ -43,6 +43,19 @@ pub struct CsvOptions {
     pub skip_footer: Option<u64>,
     /// The fields of a declared schema that have text, and those that have numbers or booleans.
     pub declared: [Vec<String>; 2],
+    /// The names of all its fields. A column whose name differs only in case from one of them gets that name.
+    pub fields: Vec<String>,
+}
+
+/// Returns the field for the name of a column, if they are the only ones with these letters. Otherwise it returns that name.
+fn field_name<'a>(name: &'a str, columns: &[String], fields: &'a [String]) -> &'a str {
+    let letters = name.to_lowercase();
+    let is_alike = |other: &&String| other.to_lowercase() == letters;
+    let mut alike = fields.iter().filter(is_alike);
+    match (alike.next(), alike.next()) {
+        (Some(field), None) if columns.iter().filter(is_alike).count() == 1 => field,
+        _ => name,
+    }
 }
 
 /// A table whose cells have all been checked.
@@ -245,7 +258,11 @@ impl Csv {
     pub fn look<R: Read>(source: R, options: &CsvOptions) -> Result<Csv, String> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
-        let (names, above) = header(&mut rows, options.header, &mut notices)?;
+        let (header_names, above) = header(&mut rows, options.header, &mut notices)?;
+        let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
+        let names: Vec<String> = header_names.iter().map(as_field).collect();
+        let key = options.key.as_ref().map(as_field);
+        let options = &CsvOptions { key, text: options.text.iter().map(as_field).collect(), ..options.clone() };
         if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
             return Err(format!("it has no column {unknown:?}: its columns are {}", names.join(", ")));
         }

@@ -21,8 +21,9 @@ use strandline_record::Header;
 use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::Objects;
-use super::plan::{Recipe, TablePlan, Target, Unpacking, unpacking};
-use strandline_codecs::{WritesRows, recast};
+use super::plan::{NO_VALUE, Recipe, TablePlan, Target, Unpacking, unpacking};
+use strandline_codecs::declared::{EncodedValues, RowWriter};
+use strandline_codecs::recast;
 use strandline_columns::types::{flat, per_second};
 
 const MILLIS_OF_A_DAY: i64 = 86_400_000;
@@ -44,7 +45,10 @@ enum Source {
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
     /// The columns of a value with a schema, in the types that are written.
-    Schema(Vec<ArrayRef>),
+    Schema(ArrayRef),
+    /// The number of the first row in its table, for values that are written already.
+    Encoded(usize),
+    Lacking,
 }
 
 /// The bytes of a column.
@@ -60,7 +64,9 @@ enum Cells {
 enum Next<'a> {
     Cells(&'a Cells),
     Object(Objects<'a>),
-    Schema(&'a dyn WritesRows, &'a [ArrayRef], Vec<u8>),
+    Schema(RowWriter<'a>),
+    Encoded(&'a EncodedValues, usize, Vec<u8>),
+    Lacking,
 }
 
 /// The headers of all rows, one after the other.
@@ -88,7 +94,7 @@ impl TablePlan {
         topic: &str,
         mut sink: impl FnMut(usize, Result<Record<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
-        let all = Rows::new(self, batch)?.each(self, topic, 0, |row, made| {
+        let all = Rows::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
             sink(row, made);
             true
         });
@@ -97,8 +103,8 @@ impl TablePlan {
 }
 
 impl Rows {
-    /// Casts the columns of `batch`, whose schema is the plan's.
-    pub(super) fn new(plan: &TablePlan, batch: &RecordBatch) -> Result<Rows, ArrowError> {
+    /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
+    pub(super) fn new(plan: &TablePlan, batch: &RecordBatch, first: usize) -> Result<Rows, ArrowError> {
         let source = |recipe: &Recipe| -> Result<Source, ArrowError> {
             Ok(match recipe {
                 Recipe::Null => Source::Cells(Cells::Null),
@@ -106,11 +112,9 @@ impl Rows {
                 Recipe::Object(object) => {
                     Source::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
                 }
-                Recipe::Schema(recipe) => {
-                    let columns = recipe.columns().iter().zip(recipe.kinds());
-                    let columns = columns.map(|(index, kind)| recast(batch.column(*index), kind));
-                    Source::Schema(columns.collect::<Result<_, _>>()?)
-                }
+                Recipe::Schema(rows) => Source::Schema(rows.prepared(batch)?),
+                Recipe::Encoded(_) => Source::Encoded(first),
+                Recipe::Lacking => Source::Lacking,
             })
         };
         let partition = match plan.partition {
@@ -204,9 +208,11 @@ impl Source {
     fn next<'a>(&'a self, recipe: &'a Recipe) -> Result<Next<'a>, ArrowError> {
         match (self, recipe) {
             (Source::Object(columns), Recipe::Object(recipe)) => Ok(Next::Object(Objects::new(recipe, columns)?)),
-            (Source::Schema(columns), Recipe::Schema(recipe)) => Ok(Next::Schema(&**recipe, columns, Vec::new())),
+            (Source::Schema(columns), Recipe::Schema(rows)) => Ok(Next::Schema(rows.writer(columns))),
+            (Source::Encoded(first), Recipe::Encoded(values)) => Ok(Next::Encoded(values, *first, Vec::new())),
             (Source::Cells(cells), _) => Ok(Next::Cells(cells)),
-            (Source::Object(_) | Source::Schema(_), _) => {
+            (Source::Lacking, _) => Ok(Next::Lacking),
+            (Source::Object(_) | Source::Schema(_) | Source::Encoded(_), _) => {
                 Err(ArrowError::InvalidArgumentError("these rows were encoded for another plan".to_owned()))
             }
         }
@@ -219,9 +225,9 @@ impl Next<'_> {
         let made = match self {
             Next::Cells(cells) => return Ok(cells.get(row)),
             Next::Object(objects) => objects.write(row).map(Some),
-            Next::Schema(recipe, columns, buffer) => {
-                recipe.write(columns, row, buffer).map(|has| has.then_some(&**buffer))
-            }
+            Next::Schema(writer) => writer.write(row),
+            Next::Encoded(values, first, buffer) => values.value(*first + row, buffer),
+            Next::Lacking => Err(NO_VALUE.to_owned()),
         };
         made.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),

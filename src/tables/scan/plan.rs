@@ -21,7 +21,8 @@ use arrow_array::{
     ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
 };
 use arrow_schema::{DataType, Field, FieldRef, Schema};
-use strandline_codecs::{WritesRows, recast};
+use strandline_codecs::declared::{DeclaredRows, EncodedValues};
+use strandline_codecs::recast;
 use strandline_columns::encoder::is_uuid;
 use strandline_common::ids::Uuid;
 
@@ -31,8 +32,9 @@ use super::schema::Column;
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
-/// The key in the metadata of a column of encoded values if these have the column of timestamps as a field.
-pub const HAS_TIMESTAMP: &str = "strandline.has-timestamp";
+/// Why a row gets no value.
+pub(super) const NO_VALUE: &str =
+    "no column is left for the value, because the other options use all of them: name a column for the value";
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,6 +75,8 @@ pub struct TableOptions {
     pub partition: Placed,
     /// The column of timestamps; if `None`, each record has the time at which it is sent.
     pub timestamp: Option<String>,
+    /// Whether the default value has that column too.
+    pub keeps_timestamp: bool,
     /// The column of headers.
     pub headers: Option<String>,
     /// The column of booleans that marks the rows whose records have no value.
@@ -112,7 +116,10 @@ pub(super) enum Recipe {
     Null,
     Column(usize),
     Object(Box<ObjectRecipe>),
-    Schema(Box<dyn WritesRows>),
+    Schema(Box<DeclaredRows>),
+    Encoded(Box<EncodedValues>),
+    /// No column is left for the value, so only tombstones can be sent.
+    Lacking,
 }
 
 /// How the partition of a record is chosen.
@@ -140,7 +147,9 @@ impl TableOptions {
         for made in [&self.key, &self.value].into_iter().filter(|_| self.value != Made::RestAndKey) {
             used.extend(made.names());
         }
-        used.extend(self.timestamp.iter().chain(&self.headers).chain(&self.tombstones));
+        used.extend(
+            self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
+        );
         if let Placed::Column(name) = &self.partition {
             used.insert(name);
         }
@@ -186,10 +195,10 @@ impl TablePlan {
                 Err(SendError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
             }
             Made::Object(names) => object(&columns, what, names),
-            Made::Rest if rest.is_empty() && !schema.fields().is_empty() => Err(SendError::Invalid(format!(
-                "no column is left for the {what}, because the other options use all of them: name a column for the \
-                 {what}"
-            ))),
+            Made::Rest if rest.is_empty() && options.tombstones.is_some() => Ok(Recipe::Lacking),
+            Made::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+                Err(SendError::Invalid(NO_VALUE.to_owned()))
+            }
             Made::Rest | Made::RestAndKey => object(&columns, what, &rest),
         };
         let partition = match &options.partition {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{ArrowError, Field, Schema};
 use futures_util::future::BoxFuture;
-use strandline_codecs::declared::{Declared, DeclaredRows};
+use strandline_codecs::declared::{Declared, DeclaredRows, EncodedValues};
 use strandline_codecs::json_schema::{marks, write as json_schema};
-use strandline_codecs::{AvroRecipe, ProtobufRecipe, given, written_columns};
+use strandline_codecs::{avro_rows, given, protobuf_rows, written_columns};
 use strandline_registry::SchemaType;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
 use super::SendError;
-use super::plan::{HAS_TIMESTAMP, Made, Recipe, TableOptions, TablePlan, json_recipe, names_in_value};
+use super::plan::{Made, Recipe, TableOptions, TablePlan, json_recipe, names_in_value};
 use super::source::SharedSource;
 use super::stored::newest_messages;
 
@@ -45,7 +45,6 @@ impl TablePlan {
             own.value = if names.is_empty() { own.value } else { Made::Object(names) };
         }
         let mut plan = TablePlan::new(schema, &own)?;
-        plan.only_timestamp.take_if(|_| schema.fields().iter().any(|it| it.metadata().contains_key(HAS_TIMESTAMP)));
         plan.is_declared = key.is_some() || value.is_some();
         for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
@@ -59,6 +58,14 @@ impl TablePlan {
         [plan.has_key_id, plan.has_schema_id] =
             [key, value].map(|it| it.is_some_and(|it| it.needs_id() || !it.prefix().is_empty()));
         Ok(plan)
+    }
+
+    /// Returns the same plan with values that are written already. `has_timestamp` says whether they have the column of
+    /// timestamps as a field.
+    #[must_use]
+    pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> TablePlan {
+        self.only_timestamp.take_if(|_| has_timestamp);
+        TablePlan { value: Recipe::Encoded(Box::new(values)), ..self }
     }
 
     /// Returns the first row that gets no record, with the reason. Nothing is sent.
@@ -105,7 +112,7 @@ impl TablePlan {
             let (indexes, alone) = match &self.value {
                 Recipe::Column(index) => (vec![*index], true),
                 Recipe::Object(object) => (object.columns.clone(), false),
-                Recipe::Null | Recipe::Schema(_) => return Ok(self),
+                Recipe::Null | Recipe::Schema(_) | Recipe::Encoded(_) | Recipe::Lacking => return Ok(self),
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
             // A table without rows and without types, such as an empty list, says nothing about a schema.
@@ -132,9 +139,7 @@ impl TablePlan {
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
                 Ok::<_, SendError>(match kind {
-                    SchemaType::Avro => {
-                        Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?))
-                    }
+                    SchemaType::Avro => Recipe::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?)),
                     SchemaType::Json => {
                         let json = json_recipe("value", &columns)?;
                         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
@@ -143,7 +148,7 @@ impl TablePlan {
                     }
                     SchemaType::Protobuf => {
                         let newest = Box::pin(newest_messages(source.clone()));
-                        Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
+                        Recipe::Schema(Box::new(protobuf_rows(registry, (topic, newest), &columns).await?))
                     }
                 })
             };

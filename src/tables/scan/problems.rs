@@ -9,6 +9,7 @@ use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
 use super::schema::error_fields;
+use strandline_columns::model::Findings;
 use strandline_columns::{BadValue, count};
 
 /// What a reader has found in the values so far, for warnings to the user.
@@ -21,6 +22,8 @@ pub struct Notices {
     pub untyped: BTreeSet<String>,
     /// The warnings about values that were read otherwise than they were probably meant.
     pub warnings: BTreeSet<String>,
+    /// What the columns of a model have had.
+    pub of_model: Findings,
 }
 
 impl Notices {
@@ -29,6 +32,12 @@ impl Notices {
         other.left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
         self.untyped.extend(other.untyped);
         self.warnings.extend(other.warnings);
+        self.of_model.add(other.of_model);
+    }
+
+    /// Returns the warnings about all values so far.
+    pub fn all_warnings(&self) -> Vec<String> {
+        self.warnings.iter().cloned().chain(self.of_model.warnings()).collect()
     }
 }
 

@@ -54,6 +54,8 @@ pub(super) struct Rows<'a> {
     /// The column of keys with a schema.
     keys: Option<SchemaBuilder>,
     json_keys: Option<JsonKeys>,
+    /// Whether any record has a value.
+    has_values: bool,
     blocks: Vec<Buffer>,
     held: usize,
     /// Copied bytes, which become a block when the rows are finished.
@@ -111,6 +113,7 @@ impl<'a> Rows<'a> {
             schemas,
             keys,
             json_keys,
+            has_values: false,
             blocks: Vec::new(),
             held: 0,
             gathered: Vec::new(),
@@ -276,6 +279,7 @@ impl<'a> Rows<'a> {
     #[inline]
     fn push(&mut self, record: &RecordView<'_>, block: u32, [key_at, value_at]: [u32; 2]) {
         self.offsets.push(record.offset);
+        self.has_values |= record.value.is_some();
         self.timestamps.push(record.timestamp);
         self.timed.append(record.timestamp != -1);
         if let Some(key) = &mut self.key {
@@ -362,6 +366,14 @@ impl<'a> Rows<'a> {
             problems.note("value", "what its schema says", decoded.bad);
             fields = shown.into_iter().zip(decoded.columns).collect();
             (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
+        }
+        if let Some(declared) =
+            self.shape.json.as_ref().filter(|_| self.has_values && self.shape.inferred == Inferred::No)
+        {
+            for (index, cells) in &fields {
+                let field = declared.field(*index);
+                notices.of_model.see(field, field.name(), cells);
+            }
         }
         let mut keys = None;
         if let Some(builder) = self.keys.take() {

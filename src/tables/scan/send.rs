@@ -104,13 +104,15 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
 
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
-        let of_value = match &self.plan.value {
-            Recipe::Object(value) => vec![value.warning.get().cloned()],
-            Recipe::Schema(value) => {
-                [self.plan.untyped.clone()].into_iter().chain(value.warnings().into_iter().map(Some)).collect()
-            }
-            Recipe::Null | Recipe::Column(_) => Vec::new(),
+        let mut of_cells: Vec<String> = match &self.plan.value {
+            Recipe::Object(object) => object.warning.get().into_iter().cloned().collect(),
+            Recipe::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
+            Recipe::Encoded(values) => values.warnings(),
+            Recipe::Null | Recipe::Column(_) | Recipe::Lacking => Vec::new(),
         };
+        if let Recipe::Schema(keys) = &self.plan.key {
+            of_cells.extend(keys.warnings());
+        }
         let of_name = self.plan.hiding.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
@@ -119,11 +121,11 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         });
         let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
             format!(
-                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp cuts off: name the \
-                 column in value too, or round it"
+                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp cuts off: keep=True \
+                 keeps them in the value; or round the column"
             )
         });
-        of_value.into_iter().flatten().chain(of_name).chain(of_time).collect()
+        of_cells.into_iter().chain(of_name).chain(of_time).collect()
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned
@@ -150,7 +152,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 continue;
             }
             let slice = batch.slice(0, rows.min(SLICE));
-            self.slice = Some((Rows::new(&self.plan, &slice).map_err(broken(self.sent))?, 0));
+            self.slice = Some((Rows::new(&self.plan, &slice, self.sent as usize).map_err(broken(self.sent))?, 0));
             self.batch = (rows > SLICE).then(|| batch.slice(SLICE, rows - SLICE));
             return Ok(true);
         }

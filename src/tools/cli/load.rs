@@ -166,6 +166,7 @@ impl Load {
                     drops_key: self.no_keep_key,
                     text: self.text.clone(),
                     skip_footer: self.skip_footer,
+                    fields: declared.as_ref().and_then(|it| it.fields()).unwrap_or_default(),
                     declared: declared.as_ref().map(|it| it.text_and_number_fields()).unwrap_or_default(),
                 };
                 let csv = Csv::look(Utf8::new(file.read()?, self.encoding), &options).map_err(fail)?;

@@ -9,7 +9,7 @@
 //! UTF-16 becomes UTF-8, and empty lines among JSON objects are skipped. With a custom separator the bytes are sent
 //! unchanged.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::Args;
 use strandline_client::Connector;
 use strandline_client::producer::{Delivery, NotSent, Producer, Record};
-use strandline_codecs::declared::{Datum, Declared, Fit};
+use strandline_codecs::declared::{Datum, Declared, Fit, Warnings};
 use strandline_config::Scope;
 use strandline_load::text::without_mark;
 use strandline_record::Header;
@@ -130,6 +130,7 @@ impl Produce {
                 key_delimiter: key_delimiter.as_deref(),
                 null: self.null,
                 declared: declared.as_deref(),
+                doubted: BTreeSet::new(),
                 waiting: VecDeque::new(),
                 written: 0,
             };
@@ -193,6 +194,8 @@ struct Sending<'a> {
     null: bool,
     /// The schema of the values, which are then read as JSON.
     declared: Option<&'a Declared>,
+    /// The fields that a warning has named.
+    doubted: BTreeSet<String>,
     /// Records whose result is not known yet, in the order of the input.
     waiting: VecDeque<Delivery>,
     written: u64,
@@ -287,8 +290,16 @@ impl Sending<'_> {
         if let Some((declared, value)) = self.declared.zip(record.value) {
             encoded.extend_from_slice(declared.prefix());
             let json = str::from_utf8(value).map_err(|_| "it is not UTF-8".to_owned());
-            if let Err(problem) = json.and_then(|json| declared.write(Datum::Json(json), Fit::Exact, &mut encoded)) {
+            let mut warnings = Warnings::new();
+            let written =
+                json.and_then(|json| declared.write(Datum::Json(json), Fit::Exact, &mut encoded, &mut warnings));
+            if let Err(problem) = written {
                 return self.refuse(problem).await;
+            }
+            for (field, warning) in warnings {
+                if self.doubted.insert(field) {
+                    eprintln!("strandline: {warning}");
+                }
             }
             record.value = Some(&encoded);
         }

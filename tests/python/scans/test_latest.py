@@ -88,13 +88,16 @@ def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callab
 
 def test_it_does_not_warn_after_a_reset(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"id": "a"})
-    output = cluster.create_topic(f"{topic.name}-out", cleanup_policy="compact").name
+    output = f"{topic.name}-out"
     pipeline = cluster.pipeline(topic.name, "SELECT id FROM t", inputs={"t": topic}, output=output, key="id")
     pipeline.run(until="latest")
     pipeline.reset(clear=True)
     pipeline.run(until="latest")
     assert cluster.topic(output).earliest_offsets() != [0]
     assert cluster.topic(output).latest().count() == 1
+    cluster.admin().delete_records({(output, 0): -1})
+    with pytest.warns(UserWarning, match="keys may be missing"):
+        cluster.topic(output).latest()
 
 
 def test_compaction_never_removes_a_key_in_silence() -> None:
@@ -116,3 +119,11 @@ def test_compaction_never_removes_a_key_in_silence() -> None:
             assert topic.latest(moment).count() == 1
         with pytest.raises(OffsetOutOfRangeError, match="compaction replaced 1 of the selected records"):
             earlier.to_pyarrow()
+
+
+def test_it_does_not_warn_of_a_topic_without_retention(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+    topic = new_topic(retention_ms=-1)
+    with cluster.producer() as producer:
+        producer.send_table(topic, [{"id": "a", "n": 1}, {"id": "a", "n": 2}], key="id")
+    cluster.admin().delete_records({(topic.name, 0): 1})
+    assert topic.latest().count() == 1

@@ -117,8 +117,8 @@ def test_a_default_that_the_schema_lacks_does_not_become_null(topic: Subject, fo
         item: str
         sent: dt.datetime | None = NOON
 
-    with pytest.raises(ValueError, match="field sent is missing"):
-        topic.producer.send(topic.topic, {"item": "tea"}, schema=Parcel, value_format=form)
+    topic.producer.send(topic.topic, {"item": "tea"}, schema=Parcel, value_format=form).result()
+    assert topic.rows("auto", parse_dates=True) == [{"item": "tea", "sent": NOON}]
 
 
 MICROS, CENTS = logical("long", "timestamp-micros"), logical("bytes", "decimal", precision=6, scale=2)
@@ -175,7 +175,6 @@ def test_a_value_is_converted_if_that_is_exact(topic: Subject, kind: Any, given:
         ("string", object()),
         (CENTS, Decimal("2.505")),
         (CENTS, 10_000),
-        (MICROS, 1_767_268_800_000),
         (MICROS, pd.Timestamp(1)),
         (logical("long", "timestamp-millis"), NOON.replace(microsecond=1)),
         (logical("int", "date"), NOON),
@@ -189,14 +188,28 @@ def test_a_value_that_would_change_is_refused(topic: Subject, kind: Any, given: 
         topic.producer.send(topic.topic, {"a": given}, schema=record("R", a=kind))
 
 
-def test_epoch_milliseconds_fail_in_a_field_of_microseconds_without_a_declaration_too(topic: Subject) -> None:
-    topic.register(record("R", at=MICROS))
+def test_epoch_milliseconds_in_a_field_of_microseconds_are_written_with_a_warning(topic: Subject) -> None:
+    schema = record("R", at=MICROS)
+    topic.register(schema)
     rows = [{"at": 1_767_268_800_000}, {"at": 1_767_268_800_000_000}]
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
-    for table in tables:
-        [(row, error)] = topic.producer.send_table(topic.topic, table, value_format="avro").failed
-        assert (row, "look like milliseconds" in str(error)) == (0, True)
-    assert topic.rows() == [{"at": NOON}] * 2
+    declarations: list[dict[str, Any]] = [{"value_format": "avro"}, {"schema": schema}]
+
+    async def send_later(table: Any, options: dict[str, Any]) -> None:
+        async with topic.cluster.async_producer() as producer:
+            await producer.send_table(topic.topic, table, **options)
+
+    doubt = "field at is read as microseconds since 1970, and its numbers look like milliseconds"
+    for options in declarations:
+        for table in tables:
+            with pytest.warns(UserWarning, match=doubt):
+                topic.producer.send_table(topic.topic, table, **options)
+            with pytest.warns(UserWarning, match=doubt):
+                asyncio.run(send_later(table, options))
+        with pytest.warns(UserWarning, match=doubt):
+            topic.producer.send(topic.topic, rows[0], **options).result()
+        topic.producer.send(topic.topic, rows[1], **options).result()
+    assert [value[5:] for value in values(topic)] == [avro(schema, row) for row in rows] * 10
 
 
 class Size(enum.Enum):
@@ -420,13 +433,13 @@ def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None
     assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()
 
 
-def test_epoch_milliseconds_are_refused_by_a_state_of_microseconds() -> None:
+def test_epoch_milliseconds_warn_in_a_state_of_microseconds() -> None:
     inputs: dict[str, Any] = {
         "rows": "rows",
         "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
     }
     pipeline = sl.Pipeline(None, "p", {"last": "SELECT id, t FROM rows"}, inputs=inputs)
-    with pytest.raises(sl.errors.PipelineError, match="looks like a time in milliseconds"):
+    with pytest.warns(UserWarning, match="look like times in milliseconds"):
         pipeline.apply({"rows": pa.table({"id": [1], "t": [1_767_268_800_000]})})
 
 

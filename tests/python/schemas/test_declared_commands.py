@@ -63,3 +63,19 @@ def test_produce_ends_at_the_first_value_that_does_not_fit(topic: Subject, tmp_p
     )
     assert "record 2 was not sent: field n is 2.5: it must be integer" in error
     assert topic.scan("text").to_pyarrow()["value"].to_pylist() == ['{"n":2}']
+
+
+def test_a_day_number_warns_and_a_header_may_have_capitals(topic: Subject, tmp_path: Path) -> None:
+    (tmp_path / "schema").write_text(json.dumps(record("R", id="long", day=logical("int", "date"))))
+    options = ["-b", topic.cluster.bootstrap_servers, "--schema", str(tmp_path / "schema")]
+    options += ["--schema-registry", topic.cluster.schema_registry_url]
+
+    def warnings(stdin: str, command: str, *arguments: str) -> str:
+        line = [str(strandline_binary()), command, topic.topic, *arguments, *options]
+        return subprocess.run(line, input=stdin, capture_output=True, text=True, timeout=60, check=True).stderr
+
+    load = ["load", "-", "--format", "csv"]
+    assert warnings("ID,Day\n1,2026-01-13\n", *load, "--key", "ID") == ""
+    assert "field day has the number 46035" in warnings("id,day\n2,46035\n", *load)
+    assert warnings('{"id":3,"day":46035}\n' * 2, "produce").count("spreadsheet") == 1
+    assert [row["day"] for row in topic.rows()] == [dt.date(2026, 1, 13)] + [dt.date(2096, 1, 15)] * 3

@@ -130,7 +130,7 @@ def test_the_declaration_for_protobuf_takes_decimals_and_dates(topic: Subject) -
     with pytest.raises(ValueError, match="which Protobuf does not have") as refusal:
         topic.producer.send_table(topic.topic, rows, value_format="protobuf")
     topic.producer.send_table(topic.topic, rows, value_format="protobuf", schema=pasted(refusal.value))
-    assert topic.rows() == [{"price": 9.99, "day": dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)}]
+    assert topic.rows() == [{"price": "9.99", "day": dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)}]
 
 
 def test_both_producers_write_dicts_that_fit_without_arrow(topic: Subject, monkeypatch: pytest.MonkeyPatch) -> None:

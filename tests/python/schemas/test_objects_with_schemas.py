@@ -280,18 +280,20 @@ def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) ->
 
 
 @pytest.mark.parametrize(("unit", "own"), [("date", 0), ("timestamp-millis", 10**3), ("local-timestamp-micros", 10**6)])
-def test_a_number_in_another_unit_than_its_field_is_refused(topic: Subject, unit: str, own: int) -> None:
+def test_a_number_in_another_unit_than_its_field_is_written_with_a_warning(topic: Subject, unit: str, own: int) -> None:
     kind = logical("long" if own else "int", unit)
     schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
     topic.register(schema)
     for factor in (0, 1, 10**3, 10**6, 10**9) if own else (0, 1):
-        rows = [{"trip": {"stops": [7, (1_700_000_000 if own else 20200102) * factor]}}] * 2
+        number = (1_700_000_000 if own else 20200102) * factor
+        rows = [{"trip": {"stops": [7, number]}}] * 2
         if factor in (0, own):
             assert sent(topic, "avro", rows, pl.DataFrame(rows))[-4:] == [avro(schema, rows[0])] * 4
             continue
         for table in (rows, pl.DataFrame(rows)):
-            failed = topic.producer.send_table(topic.topic, table, value_format="avro").failed
-            assert [f"stops: it is {rows[0]['trip']['stops'][1]}" in str(error) for _, error in failed] == [True] * 2
+            with topic.cluster.producer() as producer, pytest.warns(UserWarning, match="field stops is read as"):
+                assert producer.send_table(topic.topic, table, value_format="avro").failed == []
+            assert sent(topic, "avro")[-1] == avro(schema, rows[0])
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf", "json-schema"])

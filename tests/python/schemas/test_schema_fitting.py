@@ -39,16 +39,16 @@ def by_fastavro(topic: Subject) -> list[Any]:
 @pytest.mark.parametrize(
     ("kind", "values", "read", "problem"),
     [
-        ("int", [1, 2**31], 1, "does not fit the type int"),
-        ("long", [1.0, 1.5], 1, "is no integer"),
-        ("float", [9.5, 1 / 3], 9.5, "more digits than the type float"),
-        ("double", [1, 2**53 + 1], 1.0, "more digits"),
-        (MILLIS, [MOMENT, MOMENT.replace(microsecond=1)], MOMENT, "more digits than the unit"),
-        (MILLIS, [MOMENT.replace(tzinfo=None), None], MOMENT, "cannot be"),
-        (logical("long", "time-micros"), pa.array([1000, 1001], pa.time64("ns")), time(microsecond=1), "more digits"),
-        (PRICE, [Decimal("1.500"), Decimal("1.501")], Decimal("1.50"), "2 of them after the point"),
-        (PRICE, [9.99, 100.0], Decimal("9.99"), "decimal of 4 digits"),
-        (["int", "string"], ["a", None], "a", "cannot be"),
+        ("int", [1, 2**31], 1, "is 2147483648: it must be int"),
+        ("long", [1.0, 1.5], 1, "is 1.5: it must be long"),
+        ("float", [9.5, 1 / 3], 9.5, "it must be float"),
+        ("double", [1, 2**53 + 1], 1.0, "it must be double"),
+        (MILLIS, [MOMENT, MOMENT.replace(microsecond=1)], MOMENT, "it must be timestamp-millis"),
+        (MILLIS, [MOMENT.replace(tzinfo=None), None], MOMENT, "is null"),
+        (logical("long", "time-micros"), pa.array([1000, 1001], pa.time64("ns")), time(microsecond=1), "time-micros"),
+        (PRICE, [Decimal("1.500"), Decimal("1.501")], Decimal("1.50"), "is 1.501: it must be decimal(4,2)"),
+        (PRICE, [9.99, 100.0], Decimal("9.99"), "it must be decimal(4,2)"),
+        (["int", "string"], ["a", None], "a", "is null: it must be int or string"),
         (["int", "string"], [{"int": 1, "string": None}, {"int": 1, "string": "a"}], 1, "two branches"),
     ],
 )
@@ -105,7 +105,7 @@ def test_a_new_protobuf_version_keeps_everything(topic: Subject) -> None:
         message Row { State state = 1; int32 id = 2; To to = 3; oneof paid { float cash = 4; string card = 5; } }"""
     topic.register(text, "PROTOBUF", references=[{"name": "state.proto", "subject": "state.proto", "version": 1}])
     errors = send(topic, "protobuf", id=[1, 2**31, 3], cash=[0.5, None, 1.0], card=[None, None, "visa"])
-    assert ("does not fit the type int32" in errors[0], "of the same oneof" in errors[1]) == (True, True)
+    assert ("it must be int32" in errors[0], "of the same oneof" in errors[1]) == (True, True)
     assert topic.latest()["version"] == 1
     assert send(topic, "protobuf", state=["NEW"], to=[{"city": "Oslo", "floor": 2}], added=[1]) == []
     assert topic.rows(columns=["id", "cash", "to", "added"]) == [

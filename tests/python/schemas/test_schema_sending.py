@@ -184,7 +184,7 @@ def test_a_null_is_refused_where_protobuf_has_none(cluster: sl.Cluster) -> None:
         sent = producer.send_table("no-nulls", frame, value_format="protobuf")
     [(row, error)] = sent.failed
     assert (sent.rows, row) == (1, 0)
-    assert "an item of a list is null, which Protobuf lacks" in str(error)
+    assert "field tags[1] is null: it must be string" in str(error)
 
 
 @pytest.mark.parametrize("kind", ["avro", "protobuf"])

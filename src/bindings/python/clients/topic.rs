@@ -242,6 +242,11 @@ impl Topic {
         self.sizes(py)?.1.ok_or_else(no_remote_size)
     }
 
+    /// Return another topic of the same cluster.
+    fn _sibling(&self, name: &str) -> PyResult<Topic> {
+        Ok(Topic::new(self.parts()?.0, name))
+    }
+
     /// Return the offset of the first available record, for each partition in order.
     fn earliest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
         self.offsets(py, EARLIEST)

@@ -1,22 +1,21 @@
-//! Compiles an Avro schema for the columns of a frame: how each is written, or what the schema lacks for it.
+//! Compares an Avro schema with the columns of a frame: the view in which each fits, or what the schema lacks for it.
 
 use std::collections::HashMap;
 
-use arrow_schema::{DataType, FieldRef, Fields, TimeUnit, UnionFields};
+use arrow_schema::{DataType, FieldRef, Fields, UnionFields};
 use serde_json::Value;
 use strandline_columns::types::{absent_id, flat, item_of, retyped};
 use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
-use crate::avro::write::Write;
+use crate::declared::view::{Member, View};
 use crate::given::{
     NAN, has_fractions, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, may_be_text, merged, merged_part,
     written_as,
 };
 use crate::logical::Logical;
-use crate::texts::nanos;
-use crate::write_cells::{Entries, NOT_NULL, may_be_whole};
+use crate::write_cells::may_be_whole;
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MAX_DEFAULT: usize = 500;
@@ -65,8 +64,8 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
-    pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<Write, Misfit> {
+    /// Returns the view in which a column fits a type. `all` is the [`merged`] type of all values at its place.
+    pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         use DataType::*;
         let (schema, column) = (self.schema, flat(column));
         let known = schema.get(id);
@@ -76,110 +75,93 @@ impl<'a> Compiler<'a> {
             let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
             Misfit::Type(format!("the column is {column}, and the schema has {}{meaning}", schema.described(id)))
         };
-        let is_long = matches!(known.kind, Kind::Long);
-        let scaled = |own: i128, unit: i128| Write::Integer { is_long, units: (own, unit) };
-        let (day, of) = (nanos(86_400, TimeUnit::Second), |unit: &TimeUnit| nanos(1, *unit));
         let (is_text, is_binary) = (column.is_string(), column.is_binary());
-        Ok(match (&known.kind, logical, &column) {
-            (.., Union(kinds, _)) => self.kinds(id, kinds, all)?,
+        let fits = match (&known.kind, logical, &column) {
+            (.., Union(kinds, _)) => return self.kinds(id, kinds, all),
             (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
-            (Kind::Null, _, Null) => Write::Null,
-            (Kind::Boolean, _, Boolean) => Write::Boolean,
-            (_, Some(Logical::Date), Date32) => scaled(1, 1),
-            (_, Some(Logical::Date), Date64) => scaled(of(&TimeUnit::Millisecond), day),
-            (_, Some(Logical::Date), Timestamp(own, None)) => scaled(of(own), day),
-            (_, Some(Logical::Time(unit)), Time32(own) | Time64(own)) => scaled(of(own), of(&unit)),
+            (Kind::Null, _, Null) | (Kind::Boolean, _, Boolean) => true,
+            (_, Some(Logical::Date), Date32 | Date64 | Timestamp(_, None)) => true,
+            (_, Some(Logical::Time(_)), Time32(_) | Time64(_)) => true,
             // A time without a zone is in UTC, as everywhere in this package.
-            (_, Some(Logical::Timestamp(unit, is_utc)), Timestamp(own, zone))
-                if is_utc || self.converts_zones || matches!(zone.as_deref(), None | Some("UTC" | "+00:00")) =>
-            {
-                scaled(of(own), of(&unit))
+            (_, Some(Logical::Timestamp(_, is_utc)), Timestamp(_, zone)) => {
+                is_utc || self.converts_zones || matches!(zone.as_deref(), None | Some("UTC" | "+00:00"))
             }
-            (_, Some(Logical::Uuid), _) if is_text => Write::Uuid,
-            (kind, Some(Logical::Decimal { precision, scale }), _) if column.is_numeric() => {
-                let size = if let Kind::Fixed(fixed) = kind { Some(fixed.size) } else { None };
-                Write::Decimal { size, precision: u32::try_from(precision).unwrap_or(u32::MAX), scale }
+            (_, Some(Logical::Uuid), _) if is_text => true,
+            (_, Some(Logical::Decimal { .. }), _) => column.is_numeric(),
+            _ if column.is_decimal() && !self.converts_decimals => false,
+            (_, Some(Logical::Timestamp(..) | Logical::Date), _) if column.is_integer() => true,
+            (Kind::Int | Kind::Long, ..) => {
+                !self.has_fractions && (column.is_integer() || may_be_whole(&column) && logical.is_none())
             }
-            (_, Some(Logical::Decimal { .. }), _) => return Err(misfit()),
-            _ if column.is_decimal() && !self.converts_decimals => return Err(misfit()),
-            (_, Some(own @ (Logical::Timestamp(..) | Logical::Date)), _) if column.is_integer() => {
-                Write::SinceEpoch(own.column())
-            }
-            (Kind::Int | Kind::Long, ..) if self.has_fractions => return Err(misfit()),
-            (Kind::Int | Kind::Long, ..) if column.is_integer() || may_be_whole(&column) && logical.is_none() => {
-                scaled(1, 1)
-            }
-            (Kind::Float, ..) if column.is_numeric() => Write::Float,
-            (Kind::Double, ..) if column.is_numeric() => Write::Double,
+            (Kind::Float | Kind::Double, ..) => column.is_numeric(),
             (Kind::String, _, FixedSizeBinary(16)) if known.logical() == Some("uuid") => {
-                Write::Text(column.clone(), Box::new(Write::String(false)))
+                return Ok(View::Text(column.clone()));
             }
-            (Kind::String, ..) if is_text || is_binary && *all != Utf8 => Write::String(is_binary),
-            (Kind::Bytes, ..) if is_text || is_binary => Write::Bytes,
-            (Kind::Fixed(fixed), ..) if is_binary => Write::Fixed(fixed.size),
-            (Kind::Enum(of_symbols), ..) if is_text => Write::Enum(of_symbols.symbols.clone()),
-            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields, all, false)?,
+            (Kind::String, ..) if is_binary && *all != Utf8 => return Ok(View::Utf8),
+            (Kind::String | Kind::Enum(_), ..) => is_text,
+            (Kind::Bytes, ..) => is_text || is_binary,
+            (Kind::Fixed(_), ..) => is_binary,
+            (Kind::Record(record), _, Struct(fields)) => return self.record(record, fields, all, false),
             (Kind::Array(items), ..) => {
                 let item = item_of(&column).ok_or_else(misfit)?;
                 let all = merged_part(all, None, item.data_type());
-                Write::Array(Box::new(self.inner(*items, item.data_type(), written_as(item, &all))?))
+                return Ok(View::List(Box::new(self.inner(*items, item.data_type(), written_as(item, &all))?)));
             }
             (Kind::Map(values), ..) => {
-                let (entries, kinds) = Entries::of(&column, self.has_objects).ok_or_else(misfit)?;
-                let writes = kinds.iter().map(|kind| self.inner(*values, kind, &merged(kind)));
-                Write::Map(entries, writes.collect::<Result<_, _>>()?)
+                let has_objects = self.has_objects;
+                let value = |kind: &DataType| self.inner(*values, kind, &merged(kind)).map(Some);
+                return View::of_entries(&column, has_objects, value)?.ok_or_else(misfit);
             }
-            _ => return Err(misfit()),
-        })
+            _ => false,
+        };
+        if fits { Ok(View::Single(column.clone())) } else { Err(misfit()) }
+    }
+
+    /// Returns a view in which NaN is null, if the type takes null.
+    fn with_nan_as_null(&self, id: TypeId, view: View) -> View {
+        if takes_null(self.schema, id) { View::NanAsNull(Box::new(view)) } else { view }
     }
 
     /// Compiles a type within another. Lists that are all empty have items of the type null, which fit any type. Among values
     /// of several kinds, one that has no type of its own in the schema becomes text.
-    fn inner(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<Write, Misfit> {
+    fn inner(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         match self.compile(id, column, all) {
-            Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
+            Err(_) if column.is_null() => Ok(View::Nothing),
             Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
-                let text = self.compile(id, all, all).map_err(|_| misfit)?;
-                Ok(Write::Text(flat(column), Box::new(text)))
+                self.compile(id, all, all).map_err(|_| misfit)?;
+                Ok(self.with_nan_as_null(id, View::Text(flat(column))))
             }
-            write => write,
+            view => view,
         }
     }
 
     /// Compiles each kind of values in a column. The column fits if one of them does; the rows of the others fail.
-    fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<Write, Misfit> {
-        let (mut writes, mut fits, mut first) = (Vec::new(), false, None);
+    fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
+        let (mut views, mut fits, mut first) = (Vec::new(), false, None);
         // Other numbers make the column fit their field, so no new version would take the decimals among them.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
             kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
         self.converts_zones |= kinds.iter().any(|(_, it)| matches!(it.data_type(), DataType::Timestamp(_, None)));
         for (number, kind) in kinds.iter() {
-            let as_null = match (kind.name() == NAN).then(|| self.compile(id, &DataType::Null, all)) {
-                Some(Ok(Write::Union(Some(null), _))) => Some(Write::Union(None, vec![(null, Write::Null)])),
-                Some(Ok(Write::Null)) => Some(Write::Null),
-                _ => None,
-            };
-            if let Some(write) = as_null {
-                writes.push((number, Ok(write)));
+            if kind.name() == NAN && takes_null(self.schema, id) {
+                views.push((number, View::Null));
                 continue;
             }
-            let write = self.inner(id, kind.data_type(), written_as(kind, all));
-            fits |= write.is_ok() && !kind.data_type().is_null();
-            writes.push((
-                number,
-                write.map_err(|misfit| {
-                    let (Misfit::Type(reason) | Misfit::Field(reason)) = &misfit;
-                    let reason = reason.clone();
+            let view = self.inner(id, kind.data_type(), written_as(kind, all));
+            fits |= view.is_ok() && !kind.data_type().is_null();
+            match view {
+                Ok(view) => views.push((number, view)),
+                Err(misfit) => {
                     first.get_or_insert(misfit);
-                    reason
-                }),
-            ));
+                    views.push((number, View::Nothing));
+                }
+            }
         }
         (self.converts_decimals, self.converts_zones) = before;
         match first.filter(|_| !fits) {
             Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
-            misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),
+            misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
     }
 
@@ -189,11 +171,11 @@ impl<'a> Compiler<'a> {
         all: &[TypeId],
         column: &DataType,
         whole: &DataType,
-    ) -> Result<Option<Write>, Misfit> {
+    ) -> Result<Option<View>, Misfit> {
         let schema = self.schema;
-        let null = all.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null)).map(|index| index as i64);
+        let null = all.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null));
         if column.is_null() {
-            return Ok(Some(Write::Union(null, Vec::new())));
+            return Ok(Some(self.with_nan_as_null(id, View::Nothing)));
         }
         // A struct with a field for each branch, as a scan returns it.
         if let (DataType::Struct(fields), true) = (column, branches(schema, id).count() > 1) {
@@ -203,11 +185,11 @@ impl<'a> Compiler<'a> {
             };
             let found: Option<Vec<usize>> = fields.iter().map(|field| named(field.name())).collect();
             if let Some(found) = found.filter(|found| !found.is_empty()) {
-                let writes = found
+                let views = found
                     .into_iter()
                     .zip(fields)
-                    .map(|(at, it)| Ok((at as i64, self.inner(all[at], it.data_type(), &merged(it.data_type()))?)));
-                return Ok(Some(Write::Branches(null, writes.collect::<Result<_, _>>()?)));
+                    .map(|(at, it)| Ok((at, self.inner(all[at], it.data_type(), &merged(it.data_type()))?)));
+                return Ok(Some(View::Branches(views.collect::<Result<_, _>>()?)));
             }
         }
         let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
@@ -220,14 +202,14 @@ impl<'a> Compiler<'a> {
             })
         };
         let has_choice = choices().count() > 1 && matches!(column, DataType::Struct(own) if own.iter().all(has_place));
-        for (index, branch) in (0..).zip(all) {
+        for (index, branch) in all.iter().enumerate() {
             let mut compiler = Compiler { changes: Vec::new(), ..*self };
-            let write = match (schema.kind(*branch), column) {
+            let view = match (schema.kind(*branch), column) {
                 (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
                 _ => compiler.compile(*branch, column, whole),
             };
-            match write {
-                Ok(write) if compiler.changes.is_empty() => fitting.push((index, write)),
+            match view {
+                Ok(view) if compiler.changes.is_empty() => fitting.push((index, view)),
                 Ok(_) if nearest.as_ref().is_none_or(|it| compiler.changes.len() < it.len()) => {
                     nearest = Some(compiler.changes)
                 }
@@ -240,26 +222,34 @@ impl<'a> Compiler<'a> {
             && *whole == DataType::Utf8
             && all.iter().any(|it| matches!(schema.kind(*it), Kind::String))
         {
-            fitting.retain(|(_, write)| matches!(write, Write::Decimal { .. }));
+            fitting.retain(|(index, _)| {
+                matches!(Logical::of_avro(schema.get(all[*index])), Some(Logical::Decimal { .. }))
+            });
         }
         // A branch of the column's own kind is better than one to which its values can be converted.
-        fitting.sort_by_key(|(index, write)| match write {
-            Write::Decimal { .. } if column.is_decimal() => -1,
-            Write::SinceEpoch(..) => 2,
-            Write::Integer { .. } if Logical::of_avro(schema.get(all[*index as usize])).is_some() => 2,
-            Write::Integer { .. } => i8::from(column.is_floating()) * 3,
-            Write::Double => i8::from(*column != DataType::Float64),
-            Write::Float => i8::from(*column != DataType::Float32) * 2,
-            Write::Decimal { .. } | Write::String(true) => 4,
-            Write::Bytes | Write::Text(..) | Write::Map(..) => 1,
-            _ => 0,
+        fitting.sort_by_key(|(index, view)| {
+            let branch = schema.get(all[*index]);
+            match (&branch.kind, Logical::of_avro(branch), view) {
+                (_, Some(Logical::Decimal { .. }), _) if column.is_decimal() => -1,
+                (_, Some(Logical::Decimal { .. }), _) | (.., View::Utf8) => 4,
+                (Kind::Int | Kind::Long, Some(_), _) => 2,
+                (Kind::Int | Kind::Long, None, _) => i8::from(column.is_floating()) * 3,
+                (Kind::Double, ..) => i8::from(*column != DataType::Float64),
+                (Kind::Float, ..) => i8::from(*column != DataType::Float32) * 2,
+                (Kind::Bytes | Kind::Map(_), ..) | (.., View::Text(_)) => 1,
+                _ => 0,
+            }
         });
         match (fitting.is_empty(), nearest, lacking) {
             (true, Some(changes), _) => self.changes.extend(changes),
             (true, None, lacking) => return lacking.map_or(Ok(None), Err),
             (false, ..) => {}
         }
-        Ok(Some(Write::Union(null, fitting)))
+        if branches(schema, id).count() == 1 {
+            return Ok(Some(fitting.pop().map_or(View::Nothing, |(_, view)| view)));
+        }
+        fitting.extend(null.map(|null| (null, View::NanAsNull(Box::new(View::Nothing)))));
+        Ok(Some(View::Choices(fitting)))
     }
 
     /// With `has_choice`, a field that only some dicts have changes no record: these dicts may fit another branch.
@@ -269,29 +259,25 @@ impl<'a> Compiler<'a> {
         columns: &Fields,
         all: &DataType,
         has_choice: bool,
-    ) -> Result<Write, Misfit> {
+    ) -> Result<View, Misfit> {
         let (schema, name) = (self.schema, &record.named.name);
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
         let (mut fields, whole) =
             (Vec::new(), |it: &FieldRef| retyped(it, merged_part(all, Some(it.name()), it.data_type())));
-        let only_absent = |column: &FieldRef| {
-            let id = absent_id(column.data_type()).filter(|_| has_choice)?;
-            Some(Write::Kinds(vec![(id, Ok(Write::Null))]))
-        };
+        let only_absent =
+            |column: &FieldRef| absent_id(column.data_type()).filter(|_| has_choice).map(|_| View::Kinds(Vec::new()));
         for field in &record.fields {
-            let default = || {
-                let (value, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
-                put_default(schema, field.schema, value, &mut bytes, &mut { MAX_DEFAULT }).map(|()| bytes)
-            };
             let Some(index) = by_name.remove(&field.name) else {
-                let bytes = default().map_err(|problem| {
-                    let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
-                    Misfit::Field(format!(
-                        "field {:?} of {name} has no column and {problem}: add the column",
-                        field.name
-                    ))
-                })?;
-                fields.push(Err(bytes));
+                let default = field.default.as_ref().unwrap_or(&Value::Null);
+                put_default(schema, field.schema, default, &mut Vec::new(), &mut { MAX_DEFAULT }).map_err(
+                    |problem| {
+                        let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
+                        Misfit::Field(format!(
+                            "field {:?} of {name} has no column and {problem}: add the column",
+                            field.name
+                        ))
+                    },
+                )?;
                 continue;
             };
             let (column, changes) = (&columns[index], self.changes.len());
@@ -300,15 +286,21 @@ impl<'a> Compiler<'a> {
             let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
             let is_in_objects = self.has_objects;
             (self.has_fractions, self.has_objects) = (has_fractions(column), is_in_objects || has_objects(column));
-            let mut write = self.inner(field.schema, column.data_type(), written_as(column, &all));
+            let mut view = self.inner(field.schema, column.data_type(), written_as(column, &all));
             (self.has_fractions, self.has_objects) = (false, is_in_objects);
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
-            if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
+            if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);
-                write = self.inner(field.schema, &DataType::Null, &DataType::Null);
+                view = self.inner(field.schema, &DataType::Null, &DataType::Null);
             }
-            match write.or_else(|misfit| only_absent(column).ok_or(misfit)) {
-                Ok(write) => fields.push(Ok((field.name.clone(), index, write.or_else(column, default)))),
+            match view.or_else(|misfit| only_absent(column).ok_or(misfit)) {
+                Ok(view) => {
+                    // A field of floats that cannot be null gets the NaN that pandas had.
+                    let gets_nan =
+                        has_nan_as_null(column) && matches!(schema.kind(field.schema), Kind::Float | Kind::Double);
+                    let view = if gets_nan { View::NullAsNan(Box::new(view)) } else { view };
+                    fields.push(Member { name: field.name.clone(), index, view });
+                }
                 Err(Misfit::Type(problem)) => {
                     let reason = format!("field {:?} of {name}: {problem}", field.name);
                     self.changes.push(Change { record: name.clone(), column: whole(column), is_new: false, reason });
@@ -317,31 +309,21 @@ impl<'a> Compiler<'a> {
             }
         }
         for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
-            if let Some(write) = only_absent(column) {
-                fields.push(Ok((column.name().clone(), by_name[column.name()], write)));
+            if let Some(view) = only_absent(column) {
+                fields.push(Member { name: column.name().clone(), index: by_name[column.name()], view });
                 continue;
             }
             let reason = format!("record {name} has no field {:?}", column.name());
             self.changes.push(Change { record: name.clone(), column: whole(column), is_new: true, reason });
         }
-        Ok(Write::Record(fields))
+        Ok(View::Record(fields))
     }
 }
 
-impl Write {
-    /// Adds what a field gets instead of a value that is missing: its default if a dict lacks it, and NaN if pandas had that.
-    fn or_else(mut self, column: &FieldRef, default: impl Fn() -> Result<Vec<u8>, String>) -> Write {
-        let or_else = |bytes: Vec<u8>, write| Write::OrElse(bytes, Box::new(write));
-        match (&mut self, column.data_type()) {
-            (Write::Float, _) if has_nan_as_null(column) => return or_else(f32::NAN.to_le_bytes().into(), self),
-            (Write::Double, _) if has_nan_as_null(column) => return or_else(f64::NAN.to_le_bytes().into(), self),
-            (Write::Kinds(writes), kind) => {
-                for (_, write) in writes.iter_mut().filter(|(id, _)| Some(*id) == absent_id(kind)) {
-                    *write = default().map(|bytes| or_else(bytes, Write::Null)).map_err(|_| NOT_NULL.to_owned());
-                }
-            }
-            _ => {}
-        }
-        self
+/// Returns whether a type is null, or a union with null.
+pub(crate) fn takes_null(schema: &AvroSchema, id: TypeId) -> bool {
+    match schema.kind(id) {
+        Kind::Union(all) => all.iter().any(|branch| matches!(schema.kind(*branch), Kind::Null)),
+        kind => matches!(kind, Kind::Null),
     }
 }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use crate::Written;
-use crate::avro::write::{long, run};
+use crate::avro::wire::{long, run};
 
 /// Writes the default of a field. `left` is the number of values that it may still have.
 pub(crate) fn put_default(

@@ -10,7 +10,7 @@ pub(crate) mod plan;
 pub(crate) mod recipe;
 mod text;
 pub(crate) mod types;
-pub(crate) mod write;
+pub(crate) mod wire;
 
 use arrow_buffer::i256;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
@@ -109,7 +109,7 @@ impl<'a, 's> Input<'a, 's> {
                 Err(id) => self.skip(*id, 0)?,
             }
         }
-        fields.missing.iter().for_each(|index| columns[*index].push_null());
+        fields.missing.iter().for_each(|(index, preset)| preset.push(&mut columns[*index]));
         Ok(())
     }
 

@@ -12,6 +12,8 @@ use crate::cells::{Cells, Store};
 use crate::debezium::OWN;
 use crate::decoded::{Decoded, MISFIT, VALUE};
 use crate::logical::Logical;
+use crate::presets::Preset;
+use strandline_columns::model;
 use strandline_columns::types::{by_name, per_second, range_of};
 
 /// How a value of a writer becomes a cell.
@@ -62,8 +64,8 @@ pub(crate) enum Read {
 pub(crate) struct Fields {
     /// In the order of the writer: the column and how to read it, or the type to skip.
     pub(crate) written: Vec<Result<(usize, Read), TypeId>>,
-    /// The columns that the writer lacks.
-    pub(crate) missing: Vec<usize>,
+    /// The columns that the writer lacks, and the cell that each gets.
+    pub(crate) missing: Vec<(usize, Preset)>,
 }
 
 /// How a whole value becomes a row.
@@ -102,6 +104,35 @@ impl<'a> Targets<'a> {
     pub(crate) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
         let used: HashSet<usize> = used.collect();
         (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
+    }
+
+    /// Returns the columns that are not among `used`, each with its default.
+    pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<(usize, Preset)> {
+        self.others(used).into_iter().map(|index| (index, Preset::of(&self.fields[index]))).collect()
+    }
+
+    /// Returns the columns for a schema with these fields: a column with aliases gets the first one that the schema has.
+    pub(crate) fn for_fields<'n>(&self, names: impl Iterator<Item = &'n str>) -> Targets<'n>
+    where
+        'a: 'n,
+    {
+        let names: HashSet<&'n str> = names.collect();
+        let mut by_name: HashMap<&'n str, usize> = self.by_name.clone();
+        // The column and the rank of each name that is an alias.
+        let mut aliased: HashMap<&'n str, (usize, usize)> = HashMap::new();
+        for (index, column) in self.fields.iter().enumerate() {
+            let Some(aliases) = model::names(column) else { continue };
+            by_name.remove(column.name().as_str());
+            let first = aliases.iter().enumerate().find_map(|(rank, it)| Some((rank, *names.get(it.as_str())?)));
+            if let Some((rank, name)) = first {
+                let known = aliased.entry(name).or_insert((rank, index));
+                *known = (*known).min((rank, index));
+            }
+        }
+        for (name, (_, index)) in aliased {
+            by_name.entry(name).or_insert(index);
+        }
+        Targets { fields: self.fields, by_name }
     }
 
     /// Returns the column of a union's branch.
@@ -256,6 +287,7 @@ pub(crate) fn record(
     lacks: &mut Vec<String>,
 ) -> Decoded<Fields> {
     let Kind::Record(record) = schema.kind(id) else { return Err("its schema is no record") };
+    let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
     let mut written = Vec::with_capacity(record.fields.len());
     for field in &record.fields {
         written.push(match targets.field(&field.name) {
@@ -266,5 +298,5 @@ pub(crate) fn record(
             }
         });
     }
-    Ok(Fields { missing: targets.others(written.iter().flatten().map(|(index, _)| *index)), written })
+    Ok(Fields { missing: targets.missing(written.iter().flatten().map(|(index, _)| *index)), written })
 }

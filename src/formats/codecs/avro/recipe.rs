@@ -1,4 +1,4 @@
-//! Rows as Avro values, with the schema of their topic or one that is made from the columns.
+//! Proposes the Avro schema for rows: that of their topic, or one that is made from the columns.
 //!
 //! | column | Avro |
 //! |---|---|
@@ -16,131 +16,114 @@
 //! Otherwise a new version is the latest one with the fields that it lacks, and the registry decides whether it is
 //! compatible. Decimals are converted for a field of other numbers only if the subject takes no version with their type.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
 use strandline_columns::types::{children, flat};
 use strandline_registry::avro::{AvroSchema, Kind, Name};
 use strandline_registry::client::{Latest, RegistryClient, RegistryError};
 use strandline_registry::difference::Roles;
-use strandline_registry::framing::put_prefix;
 use strandline_registry::{Definition, Parsed, SchemaType};
 
-use crate::Error;
-use crate::avro::compile::{Compiler, Misfit};
+use crate::avro::compile::{Compiler, Misfit, takes_null};
 use crate::avro::evolve::{changed, made, widened};
 use crate::avro::types::branches;
-use crate::avro::write::{Cell, Write};
+use crate::declared::view::View;
+use crate::declared::{Declared, DeclaredRows};
 use crate::decoded::VALUE;
 use crate::given::{merged, merged_field};
-use crate::write_cells::{bytes, is_null, widest};
-use crate::{WritesRows, check_registers};
+use crate::{Error, check_registers};
 
-/// How rows become Avro values.
-#[derive(Debug)]
-pub struct AvroRecipe {
-    /// The indexes of the columns in the table.
-    columns: Vec<usize>,
-    /// The id in front of each value.
-    id: i32,
-    write: Write,
-    /// The types to which the columns are cast.
-    kinds: Vec<DataType>,
-    /// Whether the only column is the value itself.
+/// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written. A
+/// single column that is no field of a record is given as `alone`.
+///
+/// # Errors
+/// [`Error::Registry`]; [`Error::Invalid`] for a column that Avro cannot have.
+pub async fn avro_rows(
+    registry: &RegistryClient,
+    topic: &str,
+    columns: &[(usize, &Field)],
     alone: bool,
+) -> Result<DeclaredRows, Error> {
+    match find(registry, topic, columns, alone, false).await {
+        Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
+            if columns.iter().any(|(_, column)| has_decimal(column.data_type())) =>
+        {
+            find(registry, topic, columns, alone, true).await
+        }
+        found => found,
+    }
 }
 
-impl AvroRecipe {
-    /// Finds or registers the schema for these columns, each with its index in the table. A single column that is no
-    /// field of a record is given as `alone`.
-    ///
-    /// # Errors
-    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Avro cannot have.
-    pub async fn register(
-        registry: &RegistryClient,
-        topic: &str,
-        columns: &[(usize, &Field)],
-        alone: bool,
-    ) -> Result<AvroRecipe, Error> {
-        match AvroRecipe::find(registry, topic, columns, alone, false).await {
-            Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
-                if columns.iter().any(|(_, column)| has_decimal(column.data_type())) =>
-            {
-                AvroRecipe::find(registry, topic, columns, alone, true).await
-            }
-            found => found,
+async fn find(
+    registry: &RegistryClient,
+    topic: &str,
+    columns: &[(usize, &Field)],
+    alone: bool,
+    converts_decimals: bool,
+) -> Result<DeclaredRows, Error> {
+    let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+    let latest = registry.latest_version(&subject).await?;
+    let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
+    // A scan has values that are no records in the column `value`.
+    let is_single = |latest: &Latest| matches!(&*latest.parsed, Parsed::Avro(schema) if is_single(schema));
+    let alone = alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
+    let kind = match (&fields[..], alone) {
+        ([field], true) => field.data_type().clone(),
+        _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
+    };
+    let rows = |parsed: Arc<Parsed>, id: i32, view: View| -> Result<DeclaredRows, Error> {
+        let is_optional = matches!(&*parsed, Parsed::Avro(schema) if takes_null(schema, schema.root()));
+        let writes_null = is_optional && !matches!(view, View::Kinds(_));
+        let declared = Declared::inferred(parsed, SchemaType::Avro, None)?;
+        declared.set_id(id);
+        Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
+    };
+    let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
+    let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+    let mut replaces = None;
+    let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+        Some((latest, Parsed::Avro(schema))) => {
+            let mut compiler = Compiler::new(schema, converts_decimals);
+            let text;
+            (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
+                Ok(view) if compiler.changes.is_empty() => return rows(latest.parsed.clone(), latest.id, view),
+                Ok(_) => {
+                    check_registers(registry, &subject, &compiler.changes[0].reason)?;
+                    changed(schema, &compiler.changes, converts_decimals).map_err(invalid)?
+                }
+                Err(Misfit::Type(reason)) => {
+                    check_registers(registry, &subject, &reason)?;
+                    let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
+                    let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
+                    let wider = alone.then(|| widened(schema, own.clone())).flatten();
+                    wider.map_or_else(|| (own.to_string(), Some(reason)), |text| (text, None))
+                }
+                Err(Misfit::Field(reason)) => return Err(invalid(reason)),
+            };
+            next_version(latest, text, replaces.as_deref()).map_err(invalid)?
         }
+        _ => {
+            check_registers(registry, &subject, "it does not exist")?;
+            let text = new(&Name::new(&record_name(topic), ""))?.to_string();
+            let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
+            (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
+        }
+    };
+    let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
+    let mut compiler = Compiler::new(schema, converts_decimals);
+    let view = compiler.compile(schema.root(), &kind, &all);
+    let view = view.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
+    if let Some(change) = compiler.changes.pop() {
+        return Err(invalid(replaces.unwrap_or(change.reason)));
     }
-
-    async fn find(
-        registry: &RegistryClient,
-        topic: &str,
-        columns: &[(usize, &Field)],
-        alone: bool,
-        converts_decimals: bool,
-    ) -> Result<AvroRecipe, Error> {
-        let subject = registry.settings().subjects.subject(topic, &record_name(topic));
-        let latest = registry.latest_version(&subject).await?;
-        let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-        // A scan has values that are no records in the column `value`.
-        let is_single = |latest: &Latest| matches!(&*latest.parsed, Parsed::Avro(schema) if is_single(schema));
-        let alone =
-            alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
-        let kind = match (&fields[..], alone) {
-            ([field], true) => field.data_type().clone(),
-            _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
-        };
-        let recipe = |id, write| {
-            let kinds = fields.iter().map(|field| widest(field.data_type())).collect();
-            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone }
-        };
-        let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
-        let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
-        let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
-        let mut replaces = None;
-        let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
-            Some((latest, Parsed::Avro(schema))) => {
-                let mut compiler = Compiler::new(schema, converts_decimals);
-                let text;
-                (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
-                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
-                    Ok(_) => {
-                        check_registers(registry, &subject, &compiler.changes[0].reason)?;
-                        changed(schema, &compiler.changes, converts_decimals).map_err(invalid)?
-                    }
-                    Err(Misfit::Type(reason)) => {
-                        check_registers(registry, &subject, &reason)?;
-                        let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
-                        let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
-                        let wider = alone.then(|| widened(schema, own.clone())).flatten();
-                        wider.map_or_else(|| (own.to_string(), Some(reason)), |text| (text, None))
-                    }
-                    Err(Misfit::Field(reason)) => return Err(invalid(reason)),
-                };
-                next_version(latest, text, replaces.as_deref()).map_err(invalid)?
-            }
-            _ => {
-                check_registers(registry, &subject, "it does not exist")?;
-                let text = new(&Name::new(&record_name(topic), ""))?.to_string();
-                let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
-                (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
-            }
-        };
-        let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
-        let mut compiler = Compiler::new(schema, converts_decimals);
-        let write = compiler.compile(schema.root(), &kind, &all);
-        let write = write.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
-        if let Some(change) = compiler.changes.pop() {
-            return Err(invalid(replaces.unwrap_or(change.reason)));
-        }
-        let mut id = registry.register(&subject, &definition).await;
-        // The error of the registry has only a JSON pointer into the generated schema.
-        if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
-            *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
-        }
-        Ok(recipe(id?, write))
+    let mut id = registry.register(&subject, &definition).await;
+    // The error of the registry has only a JSON pointer into the generated schema.
+    if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
+        *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
     }
+    rows(Arc::new(parsed), id?, view)
 }
 
 pub(super) fn has_decimal(kind: &DataType) -> bool {
@@ -163,40 +146,6 @@ fn next_version(latest: &Latest, text: String, replaces: Option<&str>) -> Result
     match replaces.filter(|_| parsed.differences(&latest.parsed, roles, false).is_empty()) {
         Some(reason) => Err(format!("{reason}: cast the column, or register a new version")),
         None => Ok((definition, parsed)),
-    }
-}
-
-impl WritesRows for AvroRecipe {
-    fn columns(&self) -> &[usize] {
-        &self.columns
-    }
-
-    fn kinds(&self) -> &[DataType] {
-        &self.kinds
-    }
-
-    fn warnings(&self) -> BTreeSet<String> {
-        BTreeSet::from_iter(self.write.warnings(VALUE))
-    }
-
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
-        out.clear();
-        put_prefix(out, self.id, None);
-        let written = match (&self.write, columns, self.alone) {
-            (Write::Null | Write::Union(Some(_), _) | Write::Branches(Some(_), _), [column], true) => {
-                self.write.cell(Cell::Of(column), row, out)
-            }
-            // As Confluent's serializers write null.
-            (_, [column], true) if is_null(column, row) => return Ok(false),
-            // Bytes alone are written without their length.
-            (Write::Bytes, [column], true) => {
-                out.extend_from_slice(bytes(column, row));
-                Ok(())
-            }
-            (write, [column], true) => write.cell(Cell::Of(column), row, out),
-            (write, ..) => write.cell(Cell::Row(columns), row, out),
-        };
-        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Avro: {reason}"))
     }
 }
 

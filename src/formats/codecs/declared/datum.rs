@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use arrow_array::types::{Decimal128Type, DecimalType};
 use strandline_json::write::{self, Style};
 use strandline_json::{number, raw, time};
 
@@ -23,6 +24,10 @@ pub enum Datum<'a> {
     Float(f64),
     /// A decimal, or an integer of any size, as JSON writes it.
     Digits(&'a str),
+    /// A decimal: its digits as an integer, and its scale.
+    Decimal(i128, i8),
+    /// The number of a constant in Protobuf, which its enum need not name.
+    Constant(i128),
     /// A text.
     Text(&'a str),
     /// Bytes.
@@ -41,6 +46,9 @@ pub enum Datum<'a> {
     List(&'a dyn Parts),
     /// A record or a map, with the name of its class if it has one.
     Map(&'a dyn Parts, &'a str),
+    /// A value for an Avro union, whose parts are the indexes of branches with the value for each. They are tried in their
+    /// order: the parts end with the first one that is taken.
+    Choices(&'a dyn Parts),
     /// Any value as JSON text, in which bytes are hexadecimal digits.
     Json(&'a str),
     /// A serialized Protobuf message, after its full name.
@@ -59,6 +67,37 @@ pub trait Parts {
     /// # Errors
     /// The first error of `each`.
     fn each(&self, each: Each<'_>) -> Written;
+
+    /// Calls `each` for the parts that a record gets. A part with several names has the one for which the record has a `place`.
+    ///
+    /// # Errors
+    /// The first error of `each`.
+    fn each_field(&self, _place: &dyn Fn(&str) -> Place, each: Each<'_>) -> Written {
+        self.each(each)
+    }
+}
+
+/// What a record has for a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    /// A field that each value must have.
+    Required,
+    /// A field that a value may lack.
+    Optional,
+    /// No field, but it takes any name.
+    Unnamed,
+    /// Nothing.
+    Lacking,
+}
+
+/// Returns a float as the double with its digits.
+pub fn short_float(number: f32) -> Datum<'static> {
+    Datum::Float(number.to_string().parse().unwrap_or(number.into()))
+}
+
+/// Returns the text of a [`Datum::Decimal`].
+pub(super) fn decimal_digits(unscaled: i128, scale: i8) -> String {
+    Decimal128Type::format_decimal(unscaled, u8::MAX, scale)
 }
 
 /// A list or an object in valid JSON.
@@ -99,7 +138,8 @@ impl Datum<'_> {
         match self {
             Datum::Null => out.extend_from_slice(b"null"),
             Datum::Bool(is_true) => out.extend_from_slice(if is_true { b"true" } else { b"false" }),
-            Datum::Int(number) => write::integer(number, out),
+            Datum::Int(number) | Datum::Constant(number) => write::integer(number, out),
+            Datum::Decimal(unscaled, scale) => out.extend_from_slice(decimal_digits(unscaled, scale).as_bytes()),
             Datum::Float(number) if number.is_finite() => write::double(number, Style::Value.into(), out),
             Datum::Digits(digits) => out.extend_from_slice(digits.as_bytes()),
             Datum::Text(text) => write::text(text, out),
@@ -125,6 +165,7 @@ impl fmt::Display for Datum<'_> {
             Datum::Message(name, _) => return write!(f, "a message {name}"),
             Datum::List(_) => "a list",
             Datum::Map(..) => "an object",
+            Datum::Choices(_) => "a value for a union",
             Datum::Bytes(_) => "the bytes ",
             Datum::Uuid(_) => "the UUID ",
             Datum::Date(_) => "the date ",

@@ -1,21 +1,26 @@
-//! Writes values under a schema that the user has declared, or that their topic has. Nothing is inferred: a value is converted
-//! to the type of its field if that is exact, and is an error otherwise.
+//! The one writer of values with a schema: one that the user has declared, that their topic has, or that inference has proposed.
+//! A value is converted to the type of its field if that is exact, and is an error otherwise.
 //!
 //! | file | what is in it |
 //! |---|---|
 //! | `types` | the three languages as one list of types |
-//! | `choices` | the values of a model's enums and literals |
+//! | `model` | what a model says beyond its schema: enums, defaults, and other names |
 //! | `datum` | what is written: [`Datum`], and JSON text as one |
-//! | `rows` | the rows of Arrow's columns as data: [`DeclaredRows`] |
+//! | `view`, `cells` | the cells of Arrow's columns as data |
+//! | `rows`, `encoded` | the rows of a table: [`DeclaredRows`], or [`EncodedValues`] if they are objects |
 //! | `write`, `scalars` | the walk through a type and a datum together |
 
-mod choices;
+mod cells;
 mod datum;
+mod encoded;
+mod model;
 mod rows;
 mod scalars;
 mod types;
+pub(crate) mod view;
 mod write;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
@@ -25,12 +30,16 @@ use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
 use strandline_registry::{Definition, Parsed, Reference, SchemaType};
 
-pub use self::datum::{Datum, Each, Parts};
-pub use self::rows::{DeclaredRows, ENCODED};
+pub use self::datum::{Datum, Each, Parts, Place, short_float};
+pub use self::encoded::EncodedValues;
+pub use self::rows::{DeclaredRows, RowWriter};
 use self::types::{Compiled, Node, Type};
 pub use self::write::Fit;
 use crate::avro::recipe::record_name;
 use crate::{Error, Written};
+
+/// The warning for each field with a value that was written, and that probably means something else.
+pub type Warnings = BTreeMap<String, String>;
 
 /// A schema as the user gives it.
 #[derive(Debug, Clone, Default)]
@@ -46,7 +55,7 @@ pub struct Declaration {
     /// Set if the text was generated from a model or from Arrow: a JSON object with the default of each `Message.field`
     /// that has one, because Protobuf cannot express them.
     pub defaults: Option<String>,
-    /// Set if the text was generated from a model: the model as a JSON Schema, whose `enum`s hold in each language.
+    /// Set if the text was generated and lacks a part of its model: that model as a JSON Schema, which `model.rs` reads.
     pub model: Option<String>,
 }
 
@@ -142,6 +151,11 @@ impl Declared {
         Ok(Declared { types: Compiled::of(&parsed, &declaration)?, parsed, kind, declaration, prefix: OnceLock::new() })
     }
 
+    /// Compiles a schema that inference has found or proposed. `message` is the full name of a Protobuf message.
+    pub(crate) fn inferred(parsed: Arc<Parsed>, kind: SchemaType, message: Option<String>) -> Result<Declared, Error> {
+        Declared::compiled(parsed, kind, Declaration { message, ..Declaration::default() }).map_err(Error::Invalid)
+    }
+
     /// Returns the latest schema of a topic's keys or values; `None` if the subject has none in this language.
     ///
     /// # Errors
@@ -161,7 +175,7 @@ impl Declared {
             if own != kind {
                 return Ok(None);
             }
-            let declared = Declared::compiled(latest.parsed, kind, Declaration::default()).map_err(Error::Invalid)?;
+            let declared = Declared::inferred(latest.parsed, kind, None)?;
             declared.set_id(latest.id);
             Ok(Some(declared))
         })
@@ -206,7 +220,7 @@ impl Declared {
         })
     }
 
-    fn set_id(&self, id: i32) {
+    pub(crate) fn set_id(&self, id: i32) {
         let mut prefix = Vec::new();
         put_prefix(&mut prefix, id, self.types.path.as_deref());
         self.prefix.get_or_init(|| prefix);
@@ -230,9 +244,10 @@ impl Declared {
         }
     }
 
-    /// Returns the names of the fields, if the values are records.
+    /// Returns all names that the fields have, in any order, if the values are records.
     pub fn fields(&self) -> Option<Vec<String>> {
-        self.fields_with(&|_| true)
+        let Type::Record(record) = self.types.without_null(self.types.root) else { return None };
+        Some(record.by_name.keys().cloned().collect())
     }
 
     /// Returns the names of the fields that have text, and of those that have numbers or booleans.
@@ -257,13 +272,9 @@ impl Declared {
     ///
     /// # Errors
     /// A sentence with the field, its value and its type.
-    pub fn write(&self, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>) -> Written {
+    pub fn write(&self, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>, warnings: &mut Warnings) -> Written {
         let start = out.len();
-        write::write(self, datum, fit, out).map_err(|problem| match problem.strip_prefix('.') {
-            Some(problem) => format!("field {problem}"),
-            None if problem.starts_with('[') => format!("item {problem}"),
-            None => format!("it{problem}"),
-        })?;
+        write::write(self, datum, fit, out, warnings).map_err(described)?;
         match &*self.parsed {
             // The types have all that a generated schema says.
             Parsed::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
@@ -271,5 +282,14 @@ impl Declared {
                 .map_err(|problem| format!("it is not valid under the JSON Schema: {problem}")),
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns the sentence for a problem that begins with the path to its value.
+fn described(problem: String) -> String {
+    match problem.strip_prefix('.') {
+        Some(problem) => format!("field {problem}"),
+        None if problem.starts_with('[') => format!("item {problem}"),
+        None => format!("it{problem}"),
     }
 }

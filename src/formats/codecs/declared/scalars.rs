@@ -11,11 +11,11 @@ use strandline_registry::definition::guid_bytes;
 use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{put_number, put_varint, zigzag};
 
-use super::choices::is_equal;
 use super::datum::{DAY, Datum, SECOND};
+use super::model::is_equal;
 use super::types::{Node, Type};
 use super::write::{Fit, Writer};
-use crate::avro::write::{long, put_decimal};
+use crate::avro::wire::{long, put_decimal};
 use crate::texts::{decimal, nanos};
 
 impl Writer<'_> {
@@ -54,6 +54,7 @@ impl Writer<'_> {
                 self.scalar(&self.declared.types.nodes[*plain], datum)?;
             }
             (Type::Temporal(kind), _) => self.time(kind, datum)?,
+            (Type::Enum(_), Datum::Constant(number)) => self.integer(node, i32::try_from(number).ok()?.into()),
             (Type::Enum(symbols), _) => {
                 let is_named = |(name, number): &&(String, i32)| match datum {
                     Datum::Text(text) => name == text,
@@ -73,8 +74,8 @@ impl Writer<'_> {
                 let digits = Parts::of(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.form {
-                    Json => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
-                    _ => put_decimal(&bytes, *size, self.out).ok()?,
+                    Json | Protobuf => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
+                    Avro => put_decimal(&bytes, *size, self.out).ok()?,
                 }
             }
             (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
@@ -88,6 +89,10 @@ impl Writer<'_> {
             (Type::Bytes(size), Datum::Text(text)) => self.bytes(*size, text.as_bytes())?,
             (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
             (Type::Uuid, Datum::Text(text)) => self.bytes(Some(16), &guid_bytes(text)?)?,
+            // Protobuf has no decimals.
+            (Type::Text, Datum::Digits(digits)) if self.form == Protobuf && !self.is_of_json => {
+                self.run(digits.as_bytes())
+            }
             (Type::Text, Datum::Uuid(bytes)) => {
                 self.scalar(node, Datum::Text(&Uuid(bytes.try_into().ok()?).hyphenated()))?
             }
@@ -137,9 +142,23 @@ impl Writer<'_> {
             }
             Datum::Digits(digits) if self.is_of_json => number::exact(digits.as_bytes()),
             Datum::Digits(digits) if self.fit == Fit::Exact => number::nearest(digits.as_bytes())
+                .or_else(|| digits.parse().ok().filter(|double: &f64| double.is_finite()))
                 .filter(|double| Parts::of(format!("{double:e}").as_bytes()) == Parts::of(digits.as_bytes())),
             _ => None,
         }
+    }
+
+    /// Returns a warning if a number may be meant otherwise than its field of times counts.
+    pub(super) fn doubt_about(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
+        let of_unit =
+            matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
+        let of_origin = || {
+            format!(
+                "field {field} has the number {number}, which is written as days since 1970: a spreadsheet counts them \
+                 from 1900, so write such a date in ISO 8601"
+            )
+        };
+        of_unit.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(of_origin))
     }
 
     /// Writes a date, a time, a timestamp or a duration. A time without a zone is in UTC.
@@ -164,12 +183,14 @@ impl Writer<'_> {
             (_, Datum::Text(text)) if text.contains(':') && !text.contains(['+', '-', 'Z', 'z']) => {
                 datetime::parse_nanos(&format!("1970-01-01T{text}"))?
             }
-            // A number has the unit of its field if the user has chosen that, and it does not look like another one.
+            // A number has the unit of its field if the user has chosen that.
             (_, Datum::Int(number))
-                if (self.form == Avro && self.declared.declaration.defaults.is_none()
-                    || own == Some(TimeUnit::Millisecond))
-                    && (!matches!(kind, Timestamp(..) | Date32) || mistaken_unit(number, kind, "").is_none()) =>
+                if self.form == Avro && self.declared.declaration.defaults.is_none()
+                    || own == Some(TimeUnit::Millisecond) =>
             {
+                if self.doubt.is_none() && self.doubt_about(number, kind, "").is_some() {
+                    self.doubt = Some((number, kind.clone()));
+                }
                 number.checked_mul(unit)?
             }
             _ => return None,

@@ -9,10 +9,12 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::document::address;
 use strandline_registry::json::{self, JsonSchema};
 use strandline_registry::protobuf::names::full;
+use strandline_registry::protobuf::wire::zigzag;
 use strandline_registry::protobuf::{FieldType, Found, Label, Message, ProtoSchema, Scalar};
 
 use super::Declaration;
-use super::choices::restricted;
+use super::model::restricted;
+use super::write::wire_type;
 use crate::avro::defaults::put_default;
 use crate::json_schema::{EXACT, exact_type};
 use crate::logical::Logical;
@@ -72,6 +74,8 @@ pub(super) struct Record {
     pub(super) by_name: HashMap<String, usize>,
     /// The type of the fields that a JSON Schema does not name, if it allows any.
     pub(super) others: Option<usize>,
+    /// The fields of a model that are never written.
+    pub(super) excluded: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +88,18 @@ pub(super) struct Field {
     pub(super) number: u32,
     pub(super) oneof: Option<usize>,
     pub(super) is_group: bool,
+    pub(super) direct: Option<Direct>,
+}
+
+/// How a field of Avro or Protobuf that has one type is written, if its value needs no conversion.
+#[derive(Debug)]
+pub(super) struct Direct {
+    /// The type of its values that are not null.
+    pub(super) kind: usize,
+    /// The varint in front of such a value: its branch in Avro, or its tag in Protobuf.
+    pub(super) lead: Option<u64>,
+    /// The varint of the branch for null in Avro.
+    pub(super) null: Option<u64>,
 }
 
 /// What is written for a field that a value lacks.
@@ -130,6 +146,7 @@ impl Compiled {
         };
         let model = declaration.model.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let root = model.map_or(root, |model| restricted(&mut compiler.nodes, root, &model));
+        set_direct(&mut compiler.nodes, parsed);
         Ok(Compiled { nodes: compiler.nodes, root, name, path })
     }
 
@@ -178,7 +195,38 @@ fn of_column(kind: DataType) -> Type {
 }
 
 fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
-    Type::Record(Record { by_name: fields.iter().map(|it| it.name.clone()).zip(0..).collect(), fields, others })
+    let by_name = fields.iter().map(|it| it.name.clone()).zip(0..).collect();
+    Type::Record(Record { by_name, fields, others, excluded: Vec::new() })
+}
+
+/// Returns how a field is written directly, if it can be.
+fn direct(nodes: &[Node], field: &Field, parsed: &Parsed) -> Option<Direct> {
+    let node = &nodes[field.kind];
+    let is_null = |id: usize| matches!(nodes[id].kind, Type::Null);
+    match (parsed, &node.kind) {
+        (Parsed::Json(_), _) => None,
+        (Parsed::Protobuf(_), _) => {
+            let tag = u64::from(field.number) << 3 | wire_type(node);
+            field.oneof.is_none().then_some(Direct { kind: field.kind, lead: Some(tag), null: None })
+        }
+        (Parsed::Avro(_), Type::Union(branches)) => match branches[..] {
+            [null, kind] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(1)), null: Some(zigzag(0)) }),
+            [kind, null] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(0)), null: Some(zigzag(1)) }),
+            _ => None,
+        },
+        (Parsed::Avro(_), _) => Some(Direct { kind: field.kind, lead: None, null: None }),
+    }
+}
+
+/// Sets [`Field::direct`] in all records.
+fn set_direct(nodes: &mut [Node], parsed: &Parsed) {
+    for id in 0..nodes.len() {
+        let Type::Record(record) = &nodes[id].kind else { continue };
+        let found: Vec<_> = record.fields.iter().map(|field| direct(nodes, field, parsed)).collect();
+        if let Type::Record(record) = &mut nodes[id].kind {
+            record.fields.iter_mut().zip(found).for_each(|(field, direct)| field.direct = direct);
+        }
+    }
 }
 
 struct Compiler {
@@ -297,6 +345,7 @@ impl Compiler {
                 oneof: field.oneof,
                 is_group: matches!(field.kind, FieldType::Group(_))
                     || is_message && feature("message_encoding") == Some("DELIMITED"),
+                direct: None,
             });
         }
         Ok(fields)

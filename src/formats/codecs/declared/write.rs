@@ -4,16 +4,19 @@
 
 use std::ops::Range;
 
+use arrow_schema::{DataType, TimeUnit};
 use strandline_json::raw;
 use strandline_registry::SchemaType::{self, Avro, Json, Protobuf};
 use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::put_varint;
 
-use super::Declared;
-use super::datum::{Datum, Parts, of_json};
+use super::cells::Cells;
+use super::datum::{DAY, Datum, Parts, Place, decimal_digits, of_json};
 use super::types::{ANY, Field, Missing, Node, Record, TEXT, Type};
+use super::{Declared, Warnings};
 use crate::Written;
-use crate::avro::write::long;
+use crate::avro::wire::{long, put_decimal};
+use crate::decoded::VALUE;
 
 /// How deep a value may contain others; readers of Protobuf allow half of it.
 const MAX_DEPTH: usize = 200;
@@ -29,7 +32,7 @@ const GROUP: u64 = 3;
 pub enum Fit {
     /// Only those of its own kind.
     Own,
-    /// Only those that inference would write in the same way.
+    /// Only those for which inference would keep the schema, so that a list of dicts need not become columns first.
     Inferred,
     /// All that can be converted exactly.
     Exact,
@@ -45,23 +48,65 @@ pub(super) struct Writer<'a> {
     pub(super) is_of_json: bool,
     /// The index and the bytes of each field that was written for the records around the current value.
     written: Vec<(usize, Range<usize>)>,
+    /// A number of the current field that was written as a time of this type, and that may mean another one.
+    pub(super) doubt: Option<(i128, DataType)>,
+    warnings: &'a mut Warnings,
     depth: usize,
     attempts: usize,
 }
 
-pub(super) fn write(declared: &Declared, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>) -> Written {
-    let (nodes, form, written) = (&declared.types.nodes[..], declared.kind, Vec::with_capacity(32));
-    let mut writer = Writer { declared, nodes, form, out, fit, is_of_json: false, written, depth: 0, attempts: 0 };
+pub(super) fn write(
+    declared: &Declared,
+    datum: Datum<'_>,
+    fit: Fit,
+    out: &mut Vec<u8>,
+    warnings: &mut Warnings,
+) -> Written {
+    let mut writer = Writer::new(declared, fit, out, warnings);
+    writer.written.reserve(32);
     // Confluent's serializers write bytes alone without their length, as Protobuf does within a field.
-    if form == Avro && matches!(nodes[declared.types.root].kind, Type::Bytes(None)) {
+    if writer.form == Avro && matches!(writer.nodes[declared.types.root].kind, Type::Bytes(None)) {
         writer.form = Protobuf;
     }
-    writer.value(declared.types.root, datum)
+    let written = writer.value(declared.types.root, datum);
+    writer.note_doubt(VALUE);
+    written
+}
+
+/// Writes a row as a record of Avro or Protobuf. `columns` has the cells for each of its fields, none of which is in a oneof.
+pub(super) fn write_row<'c>(
+    declared: &Declared,
+    record: &Record,
+    columns: impl Iterator<Item = Option<&'c Cells<'c>>>,
+    row: usize,
+    out: &mut Vec<u8>,
+    warnings: &mut Warnings,
+) -> Written {
+    let mut writer = Writer::new(declared, Fit::Exact, out, warnings);
+    for (field, cells) in record.fields.iter().zip(columns) {
+        let Some(cells) = cells.filter(|cells| !cells.is_absent(row)) else {
+            writer.missing(field, 0, &record.fields)?;
+            continue;
+        };
+        let written = cells.cell(row, |datum| match writer.unconverted(field, datum) {
+            true => Ok(()),
+            false => writer.field(field, datum, 0, &record.fields),
+        });
+        written.map_err(|problem| format!(".{}{problem}", field.name))?;
+    }
+    Ok(())
+}
+
+/// Returns nanoseconds in a unit; `None` if that is not exact, or if they need more than 64 bits, whose division is slow.
+#[inline(always)]
+fn in_unit(nanos: i128, unit: i64) -> Option<i64> {
+    let nanos = i64::try_from(nanos).ok()?;
+    (nanos % unit == 0).then_some(nanos / unit)
 }
 
 /// Returns the wire type of a Protobuf field that is no group.
 #[inline]
-fn wire_type(node: &Node) -> u64 {
+pub(super) fn wire_type(node: &Node) -> u64 {
     match node.scalar {
         Some(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
         Some(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
@@ -71,11 +116,40 @@ fn wire_type(node: &Node) -> u64 {
 }
 
 impl<'a> Writer<'a> {
+    #[inline]
+    fn new(declared: &'a Declared, fit: Fit, out: &'a mut Vec<u8>, warnings: &'a mut Warnings) -> Writer<'a> {
+        Writer {
+            declared,
+            nodes: &declared.types.nodes,
+            form: declared.kind,
+            out,
+            fit,
+            is_of_json: false,
+            written: Vec::new(),
+            doubt: None,
+            warnings,
+            depth: 0,
+            attempts: 0,
+        }
+    }
+
+    /// Turns the doubt about a number into the warning for its field.
+    #[inline]
+    fn note_doubt(&mut self, field: &str) {
+        if let Some((number, kind)) = self.doubt.take()
+            && !self.warnings.contains_key(field)
+            && let Some(warning) = self.doubt_about(number, &kind, field)
+        {
+            self.warnings.insert(field.to_owned(), warning);
+        }
+    }
+
     /// Writes a value. In Protobuf that is without its tag and its length.
     fn value(&mut self, id: usize, datum: Datum<'_>) -> Written {
         let node = &self.nodes[id];
         match (&node.kind, datum) {
             (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
+            (_, Datum::Decimal(unscaled, scale)) => self.value(id, Datum::Digits(&decimal_digits(unscaled, scale))),
             (_, Datum::Message(name, bytes)) if self.form == Protobuf && name == node.name => {
                 self.out.extend_from_slice(bytes);
                 Ok(())
@@ -235,13 +309,20 @@ impl<'a> Writer<'a> {
         self.out.extend((self.form == Json).then_some(b'{'));
         let (fields, start, first) = (&record.fields, self.out.len(), self.written.len());
         let (mut next, mut is_sorted) = (0, true);
-        let walked = parts.each(&mut |name, part| {
+        let place = |name: &str| match record.by_name.get(name).map(|at| &fields[*at].missing) {
+            Some(Missing::Refused) => Place::Required,
+            Some(_) => Place::Optional,
+            None if record.others.is_some() => Place::Unnamed,
+            None => Place::Lacking,
+        };
+        let walked = parts.each_field(&place, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
             let (found, from) = (if is_next { Some(next) } else { record.by_name.get(name).copied() }, self.out.len());
             let written = match (found, record.others, part) {
                 (Some(at), ..) if self.unconverted(&fields[at], part) => Ok(()),
                 (Some(at), ..) => self.field(&fields[at], part, first, fields),
+                (None, ..) if record.excluded.iter().any(|it| it == name) => return Ok(()),
                 (None, Some(kind), _) => {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
                 }
@@ -251,7 +332,7 @@ impl<'a> Writer<'a> {
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
             let at = found.unwrap_or(fields.len());
-            (is_sorted, next) = (is_sorted && is_next, at + 1);
+            (is_sorted, next) = (is_sorted && found == Some(next), at + 1);
             self.written.push((at, from..self.out.len()));
             Ok(())
         });
@@ -271,51 +352,92 @@ impl<'a> Writer<'a> {
         written.sort_unstable_by_key(|(at, range)| (*at, range.start));
         let mut written = written.into_iter().map(|(at, it)| (at, &bytes[it.start - start..it.end - start])).peekable();
         for (at, field) in fields.iter().enumerate() {
-            match (written.next_if(|(own, _)| *own == at), &field.missing) {
-                (Some(_), _) if written.peek().is_some_and(|(own, _)| *own == at) => {
+            match written.next_if(|(own, _)| *own == at) {
+                Some(_) if written.peek().is_some_and(|(own, _)| *own == at) => {
                     return Err(format!(".{} is there twice", field.name));
                 }
-                (Some((_, bytes)), _) => self.out.extend_from_slice(bytes),
-                (None, Missing::Bytes(bytes)) => self.out.extend_from_slice(bytes),
-                (None, Missing::Json(json)) => {
-                    self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))?;
-                }
-                (None, Missing::Refused) => {
-                    return Err(format!(".{} is missing: it must be {}", field.name, self.expected(field.kind)));
-                }
+                Some((_, bytes)) => self.out.extend_from_slice(bytes),
+                None => self.missing(field, first, fields)?,
             }
         }
         written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
         Ok(())
     }
 
-    /// Writes a Protobuf field whose value needs no conversion, as most do. Otherwise it returns false and writes nothing.
+    /// Writes a field that a value lacks.
+    fn missing(&mut self, field: &Field, first: usize, fields: &[Field]) -> Written {
+        match &field.missing {
+            Missing::Bytes(bytes) => {
+                self.out.extend_from_slice(bytes);
+                Ok(())
+            }
+            Missing::Json(json) => {
+                self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))
+            }
+            Missing::Refused => Err(format!(".{} is missing: it must be {}", field.name, self.expected(field.kind))),
+        }
+    }
+
+    /// Writes a field whose value needs no conversion, as most do. Otherwise it returns false and writes nothing.
     #[inline(always)]
     fn unconverted(&mut self, field: &Field, datum: Datum<'_>) -> bool {
-        let node = &self.nodes[field.kind];
-        let tag = |out: &mut Vec<u8>| put_varint(out, u64::from(field.number) << 3 | wire_type(node));
+        let Some(direct) = &field.direct else { return false };
+        let node = &self.nodes[direct.kind];
+        let is_avro = self.form == Avro;
+        let lead = |out: &mut Vec<u8>| {
+            if let Some(lead) = direct.lead {
+                put_varint(out, lead);
+            }
+        };
         match (&node.kind, datum) {
-            _ if self.form != Protobuf || field.oneof.is_some() => return false,
+            (_, Datum::Null) => match direct.null {
+                Some(branch) => put_varint(self.out, branch),
+                None => return field.omits_null,
+            },
             (Type::Text, Datum::Text(text)) => {
-                tag(self.out);
-                put_varint(self.out, text.len() as u64);
+                lead(self.out);
+                // The length is signed in Avro.
+                put_varint(self.out, (text.len() as u64) << u8::from(is_avro));
                 self.out.extend_from_slice(text.as_bytes());
             }
             (Type::Int(least, greatest), Datum::Int(number)) if (*least..=*greatest).contains(&number) => {
-                tag(self.out);
+                lead(self.out);
                 self.integer(node, number);
             }
             (Type::Double, Datum::Float(number)) if !number.is_nan() => {
-                tag(self.out);
+                lead(self.out);
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
-            (Type::Float, Datum::Float(number)) if f64::from(number as f32) == number => {
-                tag(self.out);
+            (Type::Float, Datum::Float(number)) if f64::from(number as f32) == number && self.fit != Fit::Own => {
+                lead(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
             }
             (Type::Bool, Datum::Bool(is_true)) => {
-                tag(self.out);
+                lead(self.out);
                 self.out.push(is_true.into());
+            }
+            (Type::Temporal(kind), _) if is_avro => {
+                let number = match (kind, datum) {
+                    (DataType::Timestamp(_, None), Datum::Timestamp(_, true)) => None,
+                    (DataType::Timestamp(TimeUnit::Millisecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1_000_000),
+                    (DataType::Timestamp(TimeUnit::Microsecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1_000),
+                    (DataType::Timestamp(TimeUnit::Nanosecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1),
+                    (DataType::Date32, Datum::Date(it)) => in_unit(it, DAY as i64),
+                    _ => None,
+                };
+                let Some(number) = number else { return false };
+                lead(self.out);
+                long(self.out, number);
+            }
+            (&Type::Decimal(precision, scale, None), Datum::Decimal(unscaled, own))
+                if is_avro && scale == i64::from(own) =>
+            {
+                let digits = unscaled.unsigned_abs().checked_ilog10().map_or(0, |exponent| exponent + 1);
+                if i64::from(digits) > precision {
+                    return false;
+                }
+                lead(self.out);
+                return put_decimal(&unscaled.to_be_bytes(), None, self.out).is_ok();
             }
             _ => return false,
         }
@@ -324,6 +446,12 @@ impl<'a> Writer<'a> {
 
     /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
     fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> Written {
+        let written = self.converted(field, datum, first, fields);
+        self.note_doubt(&field.name);
+        written
+    }
+
+    fn converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> Written {
         let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
         match (datum, self.form) {
             (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
@@ -361,6 +489,12 @@ impl<'a> Writer<'a> {
         };
         match (null, datum) {
             (Some(at), Datum::Null) => return branch(self, at, datum),
+            (_, Datum::Choices(choices)) => {
+                return choices.each(&mut |at, datum| match at {
+                    Datum::Int(at) if (0..branches.len() as i128).contains(&at) => branch(self, at as usize, datum),
+                    _ => Err(self.misfit(id, datum)),
+                });
+            }
             _ if has_choice && fit == Fit::Inferred => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
                 let named = |name: &str| {

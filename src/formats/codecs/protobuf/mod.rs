@@ -10,10 +10,10 @@ pub(crate) mod plan;
 pub(crate) mod recipe;
 mod text;
 pub(crate) mod types;
-mod write;
 
 use std::collections::HashMap;
 
+use strandline_json::number::Parts;
 use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
@@ -116,7 +116,7 @@ impl<'s> Input<'s> {
                 _ => {}
             }
         }
-        plan.missing.iter().for_each(|index| cells[*index].push_null());
+        plan.missing.iter().for_each(|(index, preset)| preset.push(&mut cells[*index]));
         Ok(())
     }
 
@@ -196,6 +196,11 @@ impl<'s> Input<'s> {
             (Read::Message(plan), Value::Bytes(bytes), Store::Struct(columns)) => {
                 let row = columns.first().map_or(0, Cells::len);
                 self.message(bytes, plan, columns, row, depth + 1)?;
+            }
+            (Read::Decimal(precision, scale), Value::Bytes(digits), Store::I128(values)) => {
+                let unscaled = Parts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
+                values
+                    .push(unscaled.and_then(|it| it.parse().ok()).ok_or("a text is no decimal that its column holds")?);
             }
             (Read::Overflow, ..) => return cells.overflow(&self.budget),
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),

@@ -10,6 +10,7 @@ use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scal
 use crate::avro::plan::Targets;
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
+use crate::presets::Preset;
 use crate::protobuf::fields::next;
 use crate::protobuf::placeholder::is_placeholder;
 use crate::protobuf::types::{Special, scalar_type, special};
@@ -26,6 +27,8 @@ pub(crate) enum Read {
     /// A `Timestamp` or a `Duration`, in units of this many nanoseconds, with the range of its column.
     Time(i64, RangeInclusive<i64>),
     Wrapper(Scalar),
+    /// A string with the digits of a decimal that has this precision and scale.
+    Decimal(u8, i8),
     Message(Box<Plan>),
     /// A message without fields: whether it is there.
     Presence,
@@ -69,8 +72,8 @@ pub(crate) struct Plan {
     by_number: ByNumber,
     /// For the fields of which a later value does not simply replace an earlier one: a bit for each, or for its oneof.
     bits: Option<ByNumber>,
-    /// The columns that the message lacks.
-    pub(crate) missing: Vec<usize>,
+    /// The columns that the message lacks, and the cell that each gets.
+    pub(crate) missing: Vec<(usize, Preset)>,
 }
 
 /// A small number for some field numbers.
@@ -113,6 +116,7 @@ impl Plan {
     ) -> Decoded<Plan> {
         let (mut columns, mut by_number, mut bits) = (Vec::new(), ByNumber::default(), None::<ByNumber>);
         let mut seen = (HashSet::new(), HashSet::new());
+        let targets = targets.for_fields(schema.fields(scope, message).map(|field| field.name.as_str()));
         for (position, field) in schema.fields(scope, message).enumerate() {
             let number = field.number.unsigned_abs();
             if !seen.0.insert(number) || !seen.1.insert(&field.name) {
@@ -156,7 +160,7 @@ impl Plan {
             by_number.insert(number, columns.len());
             columns.push(Column { number, index, shape, read });
         }
-        let missing = targets.others(columns.iter().map(|column| column.index));
+        let missing = targets.missing(columns.iter().map(|column| column.index));
         Ok(Plan { name: scope.to_owned(), columns, by_number, bits, missing })
     }
 
@@ -189,6 +193,9 @@ impl Plan {
 }
 
 fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) -> Decoded<Read> {
+    if let (FieldType::Scalar(Scalar::String), DataType::Decimal128(precision, scale)) = (kind, cells.kind()) {
+        return Ok(Read::Decimal(*precision, *scale));
+    }
     if let FieldType::Scalar(scalar) = kind {
         return takes(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
     }

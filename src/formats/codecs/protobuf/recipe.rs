@@ -1,4 +1,4 @@
-//! Rows as Protobuf messages, with a message of their topic's schema or one that is made from the columns.
+//! Proposes the Protobuf message for rows: one of their topic's schema, or one that is made from the columns.
 //!
 //! | column | Protobuf |
 //! |---|---|
@@ -13,19 +13,21 @@
 //! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
 //! fields that it lacks in addition, with numbers that no version has used.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, Float64Array};
 use arrow_schema::{DataType, Field, FieldRef, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
-use strandline_registry::framing::{SchemaKey, put_prefix};
+use strandline_registry::framing::SchemaKey;
 use strandline_registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
 use crate::Error;
 use crate::avro::recipe::record_name;
+use crate::check_registers;
+use crate::declared::view::{Member, View};
+use crate::declared::{Declared, DeclaredRows};
 use crate::given::{
     NAN, PLACEHOLDER, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
     merged_field, merged_for_field, merged_part, written_as,
@@ -33,121 +35,87 @@ use crate::given::{
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::placeholder::{is_placeholder, values_of};
-use crate::protobuf::types::{Special, special};
-use crate::protobuf::write::{Put, Write, fits, message, put};
+use crate::protobuf::types::{Special, scalar_type, special};
 use crate::results::is_untyped;
-use crate::write_cells::{Entries, widest};
-use crate::{WritesRows, check_registers};
-use strandline_columns::types::{absent_id, flat, item_of};
+use crate::write_cells::may_be_whole;
+use strandline_columns::types::{flat, item_of};
 
 /// Returns the schemas of a topic's newest records, each with the indexes of its message.
 pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
 
-/// How rows become messages.
-#[derive(Debug)]
-pub struct ProtobufRecipe {
-    columns: Vec<usize>,
-    /// The id in front of each value, with the index of the message.
-    prefix: Vec<u8>,
-    fields: Vec<Put>,
-    kinds: Vec<DataType>,
-}
-
-impl ProtobufRecipe {
-    /// Finds or registers the schema for these columns, each with its index in the table.
-    ///
-    /// # Errors
-    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
-    pub async fn register<E: From<Error>>(
-        registry: &RegistryClient,
-        (topic, newest): (&str, Newest<'_, E>),
-        columns: &[(usize, &Field)],
-    ) -> Result<ProtobufRecipe, E> {
-        let subject = registry.settings().subjects.subject(topic, &record_name(topic));
-        let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
-        let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-        // Compiled readers rely on the numbers, so the nulls that a query makes itself take none, unless there is nothing else.
-        let needs_field = |it: &&FieldRef| {
-            !is_untyped(it) || it.metadata().contains_key(PLACEHOLDER) || fields.iter().all(|it| is_untyped(it))
+/// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written.
+///
+/// # Errors
+/// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
+pub async fn protobuf_rows<E: From<Error>>(
+    registry: &RegistryClient,
+    (topic, newest): (&str, Newest<'_, E>),
+    columns: &[(usize, &Field)],
+) -> Result<DeclaredRows, E> {
+    let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+    let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
+    let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
+    // Compiled readers rely on the numbers, so the nulls that a query makes itself take none, unless there is nothing else.
+    let needs_field = |it: &&FieldRef| {
+        !is_untyped(it) || it.metadata().contains_key(PLACEHOLDER) || fields.iter().all(|it| is_untyped(it))
+    };
+    let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
+    let (named, of_result) = (named(&needed), fields.iter().all(|it| is_result(it)));
+    let compile_at = |schema: &ProtoSchema, path: &[usize]| {
+        let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
+        compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
+    };
+    let rows = |parsed: Arc<Parsed>, id: i32, path: &[usize], view: View| -> Result<DeclaredRows, Error> {
+        let message = match &*parsed {
+            Parsed::Protobuf(schema) => schema.message_at(path).map(|(name, _)| name),
+            _ => None,
         };
-        let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
-        let (named, of_result) = (named(&needed), fields.iter().all(|it| is_result(it)));
-        let compile_at = |schema: &ProtoSchema, path: &[usize]| {
-            let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
-            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
-        };
-        let recipe = |id, path: &[usize], fields| {
-            let mut prefix = Vec::new();
-            put_prefix(&mut prefix, id, Some(path));
-            let kinds = columns.iter().map(|(_, field)| widest(field.data_type())).collect();
-            ProtobufRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), prefix, fields, kinds }
-        };
-        let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
-        let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
-            Some((latest, Parsed::Protobuf(schema))) => {
-                let fits = |path: &[usize]| compile_at(schema, path).is_ok();
-                let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
-                match compile_at(schema, &path) {
-                    Ok(fields) => return Ok(recipe(latest.id, &path, fields)),
-                    Err(misfit) => check_registers(registry, &subject, &misfit)?,
-                }
-                let history = registry.history(&subject).await.map_err(Error::from)?;
-                let known = schema.message_at(&path).map(|(_, message)| message);
-                let typed: Vec<DataType> =
-                    fields.iter().filter(needs_field).map(|it| merged_for_field(it.data_type())).collect();
-                let exists = |name: &str| {
-                    known.is_some_and(|known| {
-                        known.fields.iter().any(|it| it.name == name) && !is_placeholder(known, name)
-                    })
-                };
-                let named: Vec<_> = named
-                    .iter()
-                    .zip(&typed)
-                    .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
-                    .collect();
-                let next = extended(schema, &path, &named, &history, of_result).and_then(|text| latest.changed(text));
-                (path, next.map_err(Error::Invalid)?)
+        let declared = Declared::inferred(parsed, SchemaType::Protobuf, message)?;
+        declared.set_id(id);
+        Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, false))
+    };
+    let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
+    let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+        Some((latest, Parsed::Protobuf(schema))) => {
+            let fits = |path: &[usize]| compile_at(schema, path).is_ok();
+            let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
+            match compile_at(schema, &path) {
+                Ok(view) => return Ok(rows(latest.parsed.clone(), latest.id, &path, view)?),
+                Err(misfit) => check_registers(registry, &subject, &misfit)?,
             }
-            _ => {
-                check_registers(registry, &subject, "it does not exist")?;
-                let empty =
-                    ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text =
-                    empty.and_then(|empty| extended(&empty, &[0], &named, &[], of_result)).map_err(Error::Invalid)?;
-                let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
-                (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
-            }
-        };
-        let Parsed::Protobuf(schema) = &parsed else {
-            return Err(Error::Invalid("its schema is no Protobuf".into()).into());
-        };
-        let fields = compile_at(schema, &path).map_err(Error::Invalid)?;
-        Ok(recipe(registry.register(&subject, &definition).await.map_err(Error::from)?, &path, fields))
-    }
+            let history = registry.history(&subject).await.map_err(Error::from)?;
+            let known = schema.message_at(&path).map(|(_, message)| message);
+            let typed: Vec<DataType> =
+                fields.iter().filter(needs_field).map(|it| merged_for_field(it.data_type())).collect();
+            let exists = |name: &str| {
+                known.is_some_and(|known| known.fields.iter().any(|it| it.name == name) && !is_placeholder(known, name))
+            };
+            let named: Vec<_> = named
+                .iter()
+                .zip(&typed)
+                .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
+                .collect();
+            let next = extended(schema, &path, &named, &history, of_result).and_then(|text| latest.changed(text));
+            (path, next.map_err(Error::Invalid)?)
+        }
+        _ => {
+            check_registers(registry, &subject, "it does not exist")?;
+            let empty = ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
+            let text =
+                empty.and_then(|empty| extended(&empty, &[0], &named, &[], of_result)).map_err(Error::Invalid)?;
+            let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
+            (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
+        }
+    };
+    let Parsed::Protobuf(schema) = &parsed else {
+        return Err(Error::Invalid("its schema is no Protobuf".into()).into());
+    };
+    let view = compile_at(schema, &path).map_err(Error::Invalid)?;
+    let id = registry.register(&subject, &definition).await.map_err(Error::from)?;
+    Ok(rows(Arc::new(parsed), id, &path, view)?)
 }
 
-impl WritesRows for ProtobufRecipe {
-    fn columns(&self) -> &[usize] {
-        &self.columns
-    }
-
-    fn kinds(&self) -> &[DataType] {
-        &self.kinds
-    }
-
-    fn warnings(&self) -> BTreeSet<String> {
-        self.fields.iter().flat_map(|put| put.write.warnings(&put.name)).collect()
-    }
-
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
-        out.clear();
-        out.extend_from_slice(&self.prefix);
-        let written = message(&self.fields, columns, row, out);
-        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Protobuf: {reason}"))
-    }
-}
-
-/// Compiles the writing of columns as a message. `all` is the [`merged`] type of all values at its place, and
+/// Returns the view in which columns fit a message. `all` is the [`merged`] type of all values at its place, and
 /// `top` is the column of the frame that has an inner message.
 fn compile_message(
     schema: &ProtoSchema,
@@ -156,7 +124,7 @@ fn compile_message(
     columns: &Fields,
     all: &DataType,
     top: Option<&Field>,
-) -> Result<Vec<Put>, String> {
+) -> Result<View, String> {
     let is_required = |field: &protobuf::Field| {
         field.label == Some(Label::Required)
             || schema.feature(scope, field, "field_presence") == Some("LEGACY_REQUIRED")
@@ -165,7 +133,7 @@ fn compile_message(
     if let Some(missing) = required.find(|field| columns.find(&field.name).is_none()) {
         return Err(format!("field {:?} is required and has no column", missing.name));
     }
-    let mut puts = Vec::with_capacity(columns.len());
+    let mut members = Vec::with_capacity(columns.len());
     for (index, column) in columns.iter().enumerate() {
         let (name, kind) = (column.name(), flat(column.data_type()));
         let field = schema.fields(scope, message).find(|field| field.name == *name);
@@ -184,23 +152,36 @@ fn compile_message(
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
         let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
         let place = Place { schema, scope, field, is_optional, top };
-        let write = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
-            Ok(Some(write)) => write,
-            _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => Write::Nothing,
+        let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
+            Ok(Some(view)) => view,
+            _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => View::Nothing,
             Ok(None) => {
                 let label = if field.label == Some(Label::Repeated) { "a list of " } else { "" };
                 return Err(format!("column {name:?} is {all}, and its field is {label}{}", field.kind));
             }
             Err(reason) => return Err(reason),
         };
-        let number = field.number.unsigned_abs();
-        let null = if is_plain { place.nan().filter(|_| has_nan_as_null(column)) } else { Some(Vec::new()) };
-        let null = (null, absent_id(&kind).filter(|_| !is_required(field)));
-        let nan_is_null =
-            !is_plain && (kind.is_floating() || matches!(kind, DataType::Union(..))) && place.nan().is_none();
-        puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, nan_is_null, write });
+        let may_have_nan = kind.is_floating() || matches!(kind, DataType::Union(..));
+        let view = match (is_plain, place.takes_nan()) {
+            (true, true) if has_nan_as_null(column) => View::NullAsNan(Box::new(view)),
+            (false, false) if may_have_nan => View::NanAsNull(Box::new(view)),
+            _ => view,
+        };
+        members.push(Member { name: field.name.clone(), index, view });
     }
-    Ok(puts)
+    Ok(View::Record(members))
+}
+
+/// Returns whether the values of a column are of the kind of a scalar type.
+fn fits(scalar: Scalar, column: &DataType) -> bool {
+    use DataType::*;
+    match scalar_type(scalar) {
+        Boolean => *column == Boolean,
+        Utf8 => column.is_string(),
+        Binary => column.is_binary(),
+        Float32 | Float64 => column.is_numeric(),
+        _ => may_be_whole(column),
+    }
 }
 
 /// A field, with the schema and the name of its message.
@@ -215,15 +196,20 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Returns the field with the value NaN, if its type has that.
-    fn nan(&self) -> Option<Vec<u8>> {
-        let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
-        let write =
-            self.compile(&self.field.kind, self.field.is_repeated(), nan.data_type(), nan.data_type()).ok()??;
-        put(self.field.number.unsigned_abs(), &write, (&nan, 0), &mut bytes).ok().map(|()| bytes)
+    /// Returns whether it has one value, which may be NaN.
+    fn takes_nan(&self) -> bool {
+        let scalar = match (&self.field.kind, self.schema.type_of(&self.field.kind, self.scope)) {
+            (FieldType::Scalar(scalar), _) => Some(*scalar),
+            (_, Some((name, Found::Message(message)))) => match special(name, message) {
+                Some(Special::Wrapper(scalar)) => Some(scalar),
+                _ => None,
+            },
+            _ => None,
+        };
+        !self.field.is_repeated() && matches!(scalar, Some(Scalar::Float | Scalar::Double))
     }
 
-    /// Returns how the values of a column are written as a type, or as a list of it; `None` if they do not fit. Among values of
+    /// Returns the view in which the values of a column fit a type, or a list of it; `None` if they do not fit. Among values of
     /// several kinds, one that does not fit becomes text if the field takes that. Otherwise its row fails.
     fn compile(
         &self,
@@ -231,31 +217,27 @@ impl Place<'_> {
         is_list: bool,
         column: &DataType,
         all: &DataType,
-    ) -> Result<Option<Write>, String> {
+    ) -> Result<Option<View>, String> {
         let column = flat(column);
         Ok(match (kind, &column) {
-            (_, DataType::Null) => Some(Write::Nothing),
+            (_, DataType::Null) => Some(View::Nothing),
             (_, DataType::Union(kinds, _)) => {
                 let each = kinds.iter().map(|(id, it)| {
-                    let write = self.compile(kind, is_list, it.data_type(), written_as(it, all))?;
-                    let is_null = it.name() == NAN && (self.is_optional || write.is_none());
-                    Ok((id, if is_null { Some(Write::Null) } else { write }))
+                    let view = self.compile(kind, is_list, it.data_type(), written_as(it, all))?;
+                    let is_null = it.name() == NAN && (self.is_optional || view.is_none());
+                    Ok((id, if is_null { Some(View::Null) } else { view }))
                 });
                 let each = each.collect::<Result<Vec<_>, String>>()?;
-                let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing | Write::Null)))
-                    || each.iter().all(|(_, write)| write.is_some());
+                let fits = each.iter().any(|(_, view)| !matches!(view, None | Some(View::Nothing | View::Null)))
+                    || each.iter().all(|(_, view)| view.is_some());
                 if !fits && has_mixed_numbers(kinds, all) {
                     return self.compile(kind, is_list, &column, &DataType::Utf8);
                 }
-                fits.then(|| {
-                    Write::Kinds(each.into_iter().map(|(id, it)| (id, it.unwrap_or(Write::Nothing))).collect())
-                })
+                fits.then(|| View::Kinds(each.into_iter().map(|(id, it)| (id, it.unwrap_or(View::Nothing))).collect()))
             }
-            (FieldType::Map(key, value), _) => {
-                let Some((entries, kinds)) = Entries::of(&column, has_objects(self.top)) else { return Ok(None) };
-                let writes = kinds.iter().map(|kind| self.compile(value, false, kind, &merged(kind)));
-                writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
-            }
+            (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top), |kind| {
+                self.compile(value, false, kind, &merged(kind))
+            })?,
             _ if is_list => {
                 let Some(item) = item_of(&column) else { return Ok(None) };
                 self.compile(
@@ -264,42 +246,35 @@ impl Place<'_> {
                     item.data_type(),
                     written_as(item, &merged_part(all, None, item.data_type())),
                 )?
-                .map(|item| Write::Repeated(Box::new(item)))
+                .map(|item| View::List(Box::new(item)))
             }
             _ => match self.single(kind, &column, all)? {
-                None if *all == DataType::Utf8 => {
-                    self.single(kind, all, all)?.map(|it| Write::Text(column, Box::new(it)))
-                }
-                write => write,
+                None if *all == DataType::Utf8 => self.single(kind, all, all)?.map(|_| View::Text(column)),
+                view => view,
             },
         })
     }
 
-    fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<Write>, String> {
+    fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<View>, String> {
         use DataType::*;
         let Place { schema, scope, field, .. } = *self;
+        let single = || View::Single(column.clone());
         if let FieldType::Scalar(scalar) = kind {
-            return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar)));
+            return Ok(fits(*scalar, column).then(single));
         }
         let (name, found) = schema.type_of(kind, scope).ok_or("its schema lacks a type")?;
         let is_group = matches!(field.kind, FieldType::Group(_))
             || !matches!(field.kind, FieldType::Map(..))
                 && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
         Ok(match (found, column) {
-            (Found::Enum(constants), Utf8 | LargeUtf8 | Utf8View) => {
-                Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
-            }
-            (Found::Enum(_), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
+            (Found::Enum(_), Utf8 | LargeUtf8 | Utf8View) => Some(single()),
+            (Found::Enum(_), _) => column.is_integer().then_some(View::Constant),
             (Found::Message(message), _) => match (special(name, message), column) {
                 (Some(_), _) if is_group => None,
-                (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
-                (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
-                (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then_some(Write::Wrapper(scalar)),
-                (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(is_group)),
-                (None, Struct(fields)) => {
-                    let puts = compile_message(schema, name, message, fields, all, Some(self.top))?;
-                    Some(if is_group { Write::Group(puts) } else { Write::Message(puts) })
-                }
+                (Some(Special::Timestamp), Timestamp(..)) | (Some(Special::Duration), Duration(_)) => Some(single()),
+                (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then(single),
+                (None, Boolean) if schema.fields(name, message).next().is_none() => Some(View::Presence),
+                (None, Struct(fields)) => Some(compile_message(schema, name, message, fields, all, Some(self.top))?),
                 _ => None,
             },
         })

@@ -1,23 +1,44 @@
-//! Restricts the types of a model to the values of its enums and literals.
+//! Adds what a model says to the types of the schema that was generated from it.
 //!
-//! The enums of Avro and Protobuf take only names, so the registered schema has a plain string or number for such a field.
+//! | in the model's JSON Schema | meaning |
+//! |---|---|
+//! | `enum` | the only values. The enums of Avro and Protobuf take only names, so the schema has a plain string or number |
+//! | `strandline.type` with a decimal | Protobuf has its digits as a string |
+//! | `strandline.name` | the name of a field in Python, which a value may use in place of its alias |
+//! | `strandline.default` | a default that the schema cannot express, as JSON text |
+//! | `strandline.excluded` | the names of a record's fields that are never written |
+//!
+//! `python/strandline/_schemas/texts.py` writes it.
 
+use arrow_schema::DataType;
 use serde_json::Value;
 
 use super::datum::Datum;
-use super::types::{Node, Type};
+use super::types::{Missing, Node, Type};
+use crate::json_schema::{EXACT, exact_type};
 
-/// Returns the index of a type that takes only the values of each `enum` in `model`, which is the same type as a JSON Schema.
+/// Returns the index of a type that follows `model`, which is the same type as a JSON Schema.
 /// A record is changed in place. Any other type is copied, because several fields may share it.
 pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usize {
     let kind = match (&mut nodes[id].kind, model["enum"].as_array()) {
         (Type::Record(record), _) => {
             let mut fields = std::mem::take(&mut record.fields);
-            for field in &mut fields {
-                field.kind = restricted(nodes, field.kind, &model["properties"][&field.name]);
+            let mut own_names = Vec::new();
+            for (at, field) in fields.iter_mut().enumerate() {
+                let property = &model["properties"][&field.name];
+                field.kind = restricted(nodes, field.kind, property);
+                own_names.extend(property["strandline.name"].as_str().map(|name| (name.to_owned(), at)));
+                if let (Missing::Refused, Some(default)) = (&field.missing, property["strandline.default"].as_str()) {
+                    field.missing = Missing::Json(default.to_owned());
+                }
             }
             if let Type::Record(record) = &mut nodes[id].kind {
                 record.fields = fields;
+                for (name, at) in own_names {
+                    record.by_name.entry(name).or_insert(at);
+                }
+                let excluded = model["strandline.excluded"].as_array().into_iter().flatten();
+                record.excluded = excluded.filter_map(Value::as_str).map(str::to_owned).collect();
             }
             return id;
         }
@@ -36,6 +57,10 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
             }
             Type::Union(branches)
         }
+        (Type::Text, None) => match model[EXACT].as_str().and_then(exact_type) {
+            Some(DataType::Decimal128(precision, scale)) => Type::Decimal(precision.into(), scale.into(), None),
+            _ => return id,
+        },
         (Type::Choice(..), _) | (_, None) => return id,
         (_, Some(values)) => Type::Choice(id, values.iter().filter(|it| !it.is_null()).cloned().collect()),
     };

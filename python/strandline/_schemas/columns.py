@@ -1,0 +1,49 @@
+"""The types of a model as the columns that a scan reads. `src/formats/columns/model.rs` describes their metadata."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import pyarrow
+
+    from strandline._schemas.kinds import Kind
+
+
+def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
+    """Return the type of the column that reads a type. Any field may be null, because a record may lack it."""
+    import pyarrow as pa
+
+    def part(own: Kind, name: str) -> pyarrow.Field:
+        return pa.field(name, to_arrow(own, has_notes=has_notes), metadata=_notes(own) if has_notes else None)
+
+    if kind.word in ("uuid", "union"):
+        return pa.string()
+    if kind.word == "struct":
+        return pa.struct([part(it, it.name) for it in kind.parts if not (it.of_model and it.of_model.is_computed)])
+    if kind.word == "list_":
+        return pa.list_(part(kind.parts[0], "item"))
+    return getattr(pa, kind.word)(*kind.arguments, *(to_arrow(it, has_notes=has_notes) for it in kind.parts))
+
+
+def _notes(kind: Kind) -> dict[str, str] | None:
+    notes = {}
+    if kind.choices and kind.word in ("string", "int64"):
+        notes["strandline.choices"] = json.dumps([str(it) for it in kind.choices])
+    if (field := kind.of_model) is None:
+        return notes or None
+    for path in field.sources:
+        if len(path) > 1:
+            problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which a scan does not follow"
+            warnings.warn(f"{problem}: declare the object around it, and name the path in columns=", stacklevel=1)
+    sources = [path[0] for path in field.sources if len(path) == 1]
+    names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
+    if names != [field.name]:
+        notes["strandline.names"] = json.dumps(names)
+    if (default := field.default_json()) is not None:
+        notes["strandline.default"] = default
+    if field.is_required and not (kind.is_nullable or field.is_excluded):
+        notes["strandline.required"] = ""
+    return notes or None

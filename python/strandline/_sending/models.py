@@ -1,0 +1,71 @@
+"""The fields of a model or of a dataclass for the writer, `src/bindings/python-records/objects.rs`."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from strandline._schemas.models import written_alias
+
+
+class ModelField(NamedTuple):
+    """A field of an instance. `name` is the one in Python, and `written_name` that of `model_dump_json`."""
+
+    name: str
+    written_name: str
+    is_excluded: bool
+    is_computed: bool
+    value: Any
+
+
+class ModelFields(Mapping[str, Any]):
+    """The fields of a model that is written with other fields or names than it has. Either name finds a value."""
+
+    def __init__(self, fields: list[ModelField]) -> None:
+        """Wrap the fields."""
+        self.fields = fields
+
+    def __getitem__(self, name: str) -> Any:
+        """Return the value of a field."""
+        by_name = {it.written_name: it.value for it in self.fields} | {it.name: it.value for it in self.fields}
+        return by_name[name]
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the names in Python."""
+        return (it.name for it in self.fields)
+
+    def __len__(self) -> int:
+        """Count the fields."""
+        return len(self.fields)
+
+    def only(self, is_kept: Callable[[set[str]], bool]) -> ModelFields:
+        """Return the fields whose names pass a test."""
+        return ModelFields([it for it in self.fields if is_kept({it.name, it.written_name})])
+
+
+def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
+    """Return the fields of a model or a dataclass; `None` for another object."""
+    kind = type(value)
+    if not hasattr(kind, "model_fields"):
+        if not dataclasses.is_dataclass(kind):
+            return None
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    infos = kind.model_fields
+    extra = value.model_extra or {}
+    is_plain = not kind.model_computed_fields and not kind.model_config.get("serialize_by_alias")
+    if is_plain and not any(it.exclude or getattr(it, "exclude_if", None) for it in infos.values()):
+        return {name: getattr(value, name) for name in infos} | extra
+    fields = []
+    for name, info in infos.items():
+        own = getattr(value, name)
+        exclude_if = getattr(info, "exclude_if", None)
+        is_excluded = info.exclude is True or bool(exclude_if and exclude_if(own))
+        written_name = written_alias(kind, name, info.serialization_alias) or name
+        fields.append(ModelField(name, written_name, is_excluded, False, own))
+    fields += [ModelField(name, name, False, False, own) for name, own in extra.items()]
+    for name, info in kind.model_computed_fields.items():
+        fields.append(
+            ModelField(name, written_alias(kind, name, info.alias) or name, False, True, getattr(value, name))
+        )
+    return ModelFields(fields)

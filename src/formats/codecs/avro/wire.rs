@@ -1,0 +1,32 @@
+//! Appends the numbers and bytes of Avro's binary format.
+
+use strandline_registry::protobuf::wire::{put_varint, zigzag};
+
+use crate::Written;
+
+#[inline]
+pub(crate) fn long(out: &mut Vec<u8>, number: i64) {
+    put_varint(out, zigzag(number));
+}
+
+pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
+    long(out, bytes.len() as i64);
+    out.extend_from_slice(bytes);
+}
+
+/// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.
+pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> Written {
+    let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
+    let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
+    let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);
+    let own = &bytes[start..];
+    match size {
+        None => run(out, own),
+        Some(size) if own.len() <= size => {
+            out.extend(std::iter::repeat_n(sign, size - own.len()));
+            out.extend_from_slice(own);
+        }
+        Some(size) => return Err(format!("a decimal needs {} bytes, and its field has {size}", own.len())),
+    }
+    Ok(())
+}

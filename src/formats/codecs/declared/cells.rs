@@ -1,0 +1,308 @@
+//! The cells of one array as data. The array's type is looked up once, so reading a cell is little more than an index.
+
+use std::ops::Range;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Decimal128Type, Float64Type, Int32Type, Int64Type, IntervalMonthDayNanoType, UInt64Type};
+use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray, LargeStringArray, UnionArray};
+use arrow_buffer::NullBuffer;
+use arrow_cast::display::array_value_to_string;
+use arrow_schema::{DataType, IntervalUnit, TimeUnit};
+use strandline_columns::types::absent_id;
+
+use super::datum::{DAY, Datum, Each, Parts, short_float};
+use super::view::{Member, View};
+use crate::Written;
+use crate::texts::nanos;
+use crate::write_cells::{as_text, is_nan, is_null};
+
+/// An array that was cast to its widest type, in a [`View`].
+pub(super) struct Cells<'a> {
+    column: &'a ArrayRef,
+    nulls: Option<&'a NullBuffer>,
+    /// What a null cell is.
+    null: Datum<'static>,
+    /// The type id of the cells whose dicts lack this field, and the type id of each cell.
+    absent: Option<(i8, &'a [i8])>,
+    values: Values<'a>,
+}
+
+/// The values of an array. A time has the nanoseconds of its unit.
+enum Values<'a> {
+    Null,
+    Bool(&'a BooleanArray),
+    Int(&'a [i64]),
+    Float(&'a [f64]),
+    Text(&'a LargeStringArray),
+    Bytes(&'a LargeBinaryArray),
+    Decimal(&'a [i128], i8),
+    Date(&'a [i32]),
+    Timestamp(&'a [i64], i128, bool),
+    /// Any other single value.
+    Rare(&'a View),
+    Record(Vec<(&'a str, Cells<'a>)>),
+    Entries(Vec<(&'a str, Cells<'a>)>),
+    List(&'a [i64], Box<Cells<'a>>),
+    Map(&'a [i32], Box<[Cells<'a>; 2]>),
+    Pair(&'a [i64], Box<[Cells<'a>; 2]>),
+    Kinds(&'a UnionArray, Vec<(i8, Cells<'a>)>),
+    Choices(Vec<(usize, Cells<'a>)>),
+    Branches(Vec<(usize, Cells<'a>)>),
+    NanAsNull(Box<Cells<'a>>),
+}
+
+type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
+
+impl<'a> Cells<'a> {
+    pub(super) fn new(view: &'a View, column: &'a ArrayRef) -> Cells<'a> {
+        if let View::NullAsNan(inner) = view {
+            return Cells { null: Datum::Float(f64::NAN), ..Cells::new(inner, column) };
+        }
+        let absent = absent_id(column.data_type()).map(|id| (id, &column.as_union().type_ids()[..]));
+        Cells { column, nulls: column.nulls(), null: Datum::Null, absent, values: Values::new(view, column) }
+    }
+
+    /// Returns the names and the cells of the fields, if each cell is a record that is not null.
+    pub(super) fn fields(&self) -> Option<&[(&'a str, Cells<'a>)]> {
+        match &self.values {
+            Values::Record(fields) if self.nulls.is_none() => Some(fields),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the dict of a row lacks this field.
+    #[inline(always)]
+    pub(super) fn is_absent(&self, row: usize) -> bool {
+        self.absent.is_some_and(|(id, ids)| ids[row] == id)
+    }
+
+    pub(super) fn is_null(&self, row: usize) -> bool {
+        is_null(self.column, row)
+    }
+
+    /// Calls `take` with a cell. It is inlined into the loops over the cells, so a usual value costs no further call.
+    #[inline(always)]
+    pub(super) fn cell(&self, row: usize, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
+        let datum = match &self.values {
+            _ if self.nulls.is_some_and(|nulls| nulls.is_null(row)) => self.null,
+            Values::Null => self.null,
+            Values::Bool(values) => Datum::Bool(values.value(row)),
+            Values::Int(values) => Datum::Int(values[row].into()),
+            Values::Float(values) => Datum::Float(values[row]),
+            Values::Text(values) => Datum::Text(values.value(row)),
+            Values::Bytes(values) => Datum::Bytes(values.value(row)),
+            Values::Decimal(values, scale) => Datum::Decimal(values[row], *scale),
+            Values::Date(values) => Datum::Date(i128::from(values[row]) * DAY),
+            Values::Timestamp(values, unit, has_zone) => Datum::Timestamp(i128::from(values[row]) * unit, *has_zone),
+            _ => return self.other(row, &mut take),
+        };
+        take(datum)
+    }
+
+    #[inline(never)]
+    fn other(&self, row: usize, take: Take<'_>) -> Written {
+        let range = |ends: &[i64]| ends[row] as usize..ends[row + 1] as usize;
+        match &self.values {
+            Values::Record(fields) => take(Datum::Map(&Row { fields, row, skips_nulls: false }, "")),
+            Values::Entries(fields) => take(Datum::Map(&Row { fields, row, skips_nulls: true }, "")),
+            Values::List(ends, items) => take(Datum::List(&Items(items, range(ends)))),
+            Values::Map(ends, pair) => take(Datum::Map(&Entries(pair, ends[row] as usize..ends[row + 1] as usize), "")),
+            Values::Pair(ends, pair) => take(Datum::List(&Pair(pair, range(ends)))),
+            Values::Kinds(union, kinds) => match kinds.iter().find(|(id, _)| *id == union.type_id(row)) {
+                Some((_, cells)) => cells.cell(union.value_offset(row), take),
+                None => self.unfit(row, take),
+            },
+            Values::Choices(choices) => take(Datum::Choices(&Choices(choices, row))),
+            Values::Branches(branches) => {
+                let mut set = branches.iter().filter(|(_, cells)| !cells.is_null(row));
+                match (set.next(), set.next()) {
+                    (None, _) => take(Datum::Null),
+                    (Some(only), None) => take(Datum::Choices(&Choices(std::slice::from_ref(only), row))),
+                    _ => take(Datum::Other("an object in which two branches of a union have a value")),
+                }
+            }
+            Values::NanAsNull(_) if is_nan(self.column, row) => take(Datum::Null),
+            Values::NanAsNull(cells) => cells.cell(row, take),
+            Values::Rare(view) => self.rare(view, row, take),
+            _ => self.unfit(row, take),
+        }
+    }
+
+    fn rare(&self, view: &View, row: usize, take: Take<'_>) -> Written {
+        use DataType::*;
+        let column = self.column;
+        let integer = || match column.data_type() {
+            Int32 => i128::from(column.as_primitive::<Int32Type>().value(row)),
+            UInt64 => column.as_primitive::<UInt64Type>().value(row).into(),
+            _ => column.as_primitive::<Int64Type>().value(row).into(),
+        };
+        match (view, column.data_type()) {
+            (View::Single(Time32(unit) | Time64(unit)), Int32 | Int64) => {
+                take(Datum::Time(integer() * nanos(1, *unit)))
+            }
+            (View::Single(Duration(unit)), Int64) => take(Datum::Duration(integer() * nanos(1, *unit))),
+            (View::Single(_) | View::Key, Int32 | UInt64) => take(Datum::Int(integer())),
+            (View::Single(_) | View::Key, Decimal256(..)) => take(Datum::Digits(&self.shown(row))),
+            (View::Single(_), Interval(IntervalUnit::MonthDayNano)) => {
+                let interval = column.as_primitive::<IntervalMonthDayNanoType>().value(row);
+                match interval.months {
+                    0 => take(Datum::Duration(i128::from(interval.days) * DAY + i128::from(interval.nanoseconds))),
+                    _ => self.unfit(row, take),
+                }
+            }
+            (View::Json, LargeUtf8) => take(Datum::Json(column.as_string::<i64>().value(row))),
+            (View::Uuid, LargeBinary) => take(Datum::Uuid(column.as_binary::<i64>().value(row))),
+            (View::ShortFloat, Float64) => take(short_float(column.as_primitive::<Float64Type>().value(row) as f32)),
+            (View::Utf8, LargeBinary) => match str::from_utf8(column.as_binary::<i64>().value(row)) {
+                Ok(text) => take(Datum::Text(text)),
+                Err(_) => take(Datum::Other("not UTF-8")),
+            },
+            (View::Constant, Int64 | UInt64) => take(Datum::Constant(integer())),
+            (View::Presence, Boolean) => match column.as_boolean().value(row) {
+                true => take(Datum::Map(&Row { fields: &[], row, skips_nulls: false }, "")),
+                false => {
+                    take(Datum::Other("false, and a message without fields must be true, or null if it is missing"))
+                }
+            },
+            (View::Text(own), _) => match as_text(column, row, own) {
+                Ok(text) => take(text.as_deref().map_or(Datum::Null, Datum::Text)),
+                Err(problem) => take(Datum::Other(&format!("a value without a text ({problem})"))),
+            },
+            _ if self.is_null(row) => take(Datum::Null),
+            _ => self.unfit(row, take),
+        }
+    }
+
+    /// Calls `take` with the description of a cell that no type takes.
+    #[cold]
+    fn unfit(&self, row: usize, take: Take<'_>) -> Written {
+        take(Datum::Other(&self.shown(row)))
+    }
+
+    fn shown(&self, row: usize) -> String {
+        array_value_to_string(self.column, row).unwrap_or_default()
+    }
+}
+
+impl<'a> Values<'a> {
+    fn new(view: &'a View, column: &'a ArrayRef) -> Values<'a> {
+        use DataType::*;
+        let longs = || &column.as_primitive::<Int64Type>().values()[..];
+        let members = |members: &'a [Member]| {
+            let fields = column.as_struct().columns();
+            members.iter().map(|it| (it.name.as_str(), Cells::new(&it.view, &fields[it.index]))).collect::<Vec<_>>()
+        };
+        match (view, column.data_type()) {
+            (View::Null, _) | (_, Null) => Values::Null,
+            (View::NanAsNull(inner), _) => Values::NanAsNull(Box::new(Cells::new(inner, column))),
+            (View::Choices(choices), _) => {
+                Values::Choices(choices.iter().map(|(at, view)| (*at, Cells::new(view, column))).collect())
+            }
+            (View::Single(Date32), Int32) => Values::Date(column.as_primitive::<Int32Type>().values()),
+            (View::Single(Date64), Int64) => Values::Timestamp(longs(), nanos(1, TimeUnit::Millisecond), false),
+            (View::Single(Timestamp(unit, zone)), Int64) => Values::Timestamp(longs(), nanos(1, *unit), zone.is_some()),
+            (View::Single(Time64(_) | Duration(_)), _) => Values::Rare(view),
+            (View::Single(_) | View::Key, Boolean) => Values::Bool(column.as_boolean()),
+            (View::Single(_) | View::Key, Int64) => Values::Int(longs()),
+            (View::Single(_) | View::Key, Float64) => Values::Float(column.as_primitive::<Float64Type>().values()),
+            (View::Single(_) | View::Key, LargeUtf8) => Values::Text(column.as_string()),
+            (View::Single(_) | View::Key, LargeBinary) => Values::Bytes(column.as_binary()),
+            (View::Single(_) | View::Key, Decimal128(_, scale)) => {
+                Values::Decimal(column.as_primitive::<Decimal128Type>().values(), *scale)
+            }
+            (View::Key, Union(kinds, _)) => {
+                let union = column.as_union();
+                Values::Kinds(union, kinds.iter().map(|(id, _)| (id, Cells::new(view, union.child(id)))).collect())
+            }
+            (View::Kinds(kinds), Union(..)) => {
+                let union = column.as_union();
+                Values::Kinds(union, kinds.iter().map(|(id, it)| (*id, Cells::new(it, union.child(*id)))).collect())
+            }
+            (View::Record(fields), Struct(_)) => Values::Record(members(fields)),
+            (View::Entries(fields), Struct(_)) => Values::Entries(members(fields)),
+            (View::Branches(branches), Struct(_)) => {
+                let pairs = branches.iter().zip(column.as_struct().columns());
+                Values::Branches(pairs.map(|((at, view), field)| (*at, Cells::new(view, field))).collect())
+            }
+            (View::List(item), LargeList(_)) => {
+                let lists = column.as_list::<i64>();
+                Values::List(lists.value_offsets(), Box::new(Cells::new(item, lists.values())))
+            }
+            (View::Pair(value), LargeList(_)) => {
+                let lists = column.as_list::<i64>();
+                let pair = [Cells::new(&KEY, lists.values()), Cells::new(value, lists.values())];
+                Values::Pair(lists.value_offsets(), Box::new(pair))
+            }
+            (View::Map(views), Map(..)) => {
+                let maps = column.as_map();
+                let pair = [Cells::new(&views[0], maps.keys()), Cells::new(&views[1], maps.values())];
+                Values::Map(maps.value_offsets(), Box::new(pair))
+            }
+            _ => Values::Rare(view),
+        }
+    }
+}
+
+static KEY: View = View::Key;
+
+/// A row of a table, or of a struct.
+struct Row<'a, 'c> {
+    fields: &'a [(&'c str, Cells<'c>)],
+    row: usize,
+    skips_nulls: bool,
+}
+
+impl Parts for Row<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        for (name, cells) in self.fields {
+            let is_left_out = cells.is_absent(self.row) || self.skips_nulls && cells.is_null(self.row);
+            if !is_left_out {
+                cells.cell(self.row, |cell| each(Datum::Text(name), cell))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The items of a list.
+struct Items<'a, 'c>(&'a Cells<'c>, Range<usize>);
+
+impl Parts for Items<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        self.1.clone().try_for_each(|row| self.0.cell(row, |item| each(Datum::Null, item)))
+    }
+}
+
+/// The keys and the values of a map.
+struct Entries<'a, 'c>(&'a [Cells<'c>; 2], Range<usize>);
+
+impl Parts for Entries<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        let [keys, values] = self.0;
+        self.1.clone().try_for_each(|row| keys.cell(row, |key| values.cell(row, |value| each(key, value))))
+    }
+}
+
+/// A list whose first item is a key.
+struct Pair<'a, 'c>(&'a [Cells<'c>; 2], Range<usize>);
+
+impl Parts for Pair<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        let Pair(pair, rows) = self;
+        rows.clone().try_for_each(|row| pair[usize::from(row > rows.start)].cell(row, |item| each(Datum::Null, item)))
+    }
+}
+
+/// A cell for several branches of a union: see [`Datum::Choices`].
+struct Choices<'a, 'c>(&'a [(usize, Cells<'c>)], usize);
+
+impl Parts for Choices<'_, '_> {
+    fn each(&self, each: Each<'_>) -> Written {
+        let mut first = None;
+        for (at, cells) in self.0 {
+            let Err(problem) = cells.cell(self.1, |cell| each(Datum::Int(*at as i128), cell)) else { return Ok(()) };
+            first.get_or_insert(problem);
+        }
+        Err(first.unwrap_or_else(|| " fits no branch of its union".to_owned()))
+    }
+}

@@ -1,0 +1,114 @@
+//! What a model says about a field beyond its type. `python/strandline/_schemas/columns.py` puts it into the metadata of the
+//! fields that a scan reads.
+//!
+//! | key | value |
+//! |---|---|
+//! | `strandline.names` | a JSON list of the names that the field may have in a record. The first one that a record has counts |
+//! | `strandline.default` | the JSON of its value if a record lacks it |
+//! | `strandline.required` | empty. Each record should have a value for it |
+//! | `strandline.choices` | a JSON list of the texts of the only values that it should have |
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef};
+use arrow_schema::{DataType, Field, Schema};
+use strandline_json::raw;
+
+use crate::types::{children, laid_out};
+use crate::{Binary, Inferred, JsonBuilder};
+
+const NAMES: &str = "strandline.names";
+const DEFAULT: &str = "strandline.default";
+const REQUIRED: &str = "strandline.required";
+const CHOICES: &str = "strandline.choices";
+
+fn texts(field: &Field, key: &str) -> Option<Vec<String>> {
+    let items = raw::items(field.metadata().get(key)?.as_bytes())?;
+    Some(items.into_iter().filter_map(raw::string).map(String::from).collect())
+}
+
+/// Returns the names that a field may have in a record, in the order in which they count; `None` if it has only its own.
+pub fn names(field: &Field) -> Option<Vec<String>> {
+    texts(field, NAMES)
+}
+
+/// Returns the JSON of a field's default.
+pub(crate) fn default_json(field: &Field) -> Option<&str> {
+    field.metadata().get(DEFAULT).map(String::as_str)
+}
+
+/// Returns a field's default as an array of one cell, in which texts and bytes have 32-bit offsets.
+pub fn default_cell(field: &Field) -> Option<ArrayRef> {
+    default_json(field)?;
+    let own = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
+    let mut builder = JsonBuilder::new(&Schema::new(vec![own]), Inferred::No);
+    builder.push(Some(b"{}"));
+    builder.finish().ok()?.columns.pop()
+}
+
+/// What the columns of a model have had.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The path of each required field that a record could have had, and whether one has had a value for it.
+    required: BTreeMap<String, bool>,
+    /// The paths of the fields with a value that is none of their choices.
+    unlisted: BTreeSet<String>,
+}
+
+impl Findings {
+    /// Looks at the cells of a field at any depth. At least one of the objects around them must not be null.
+    pub fn see(&mut self, field: &Field, path: &str, cells: &ArrayRef) {
+        if field.metadata().is_empty() && !field.data_type().is_nested() {
+            return;
+        }
+        let has_value = cells.logical_null_count() < cells.len();
+        if field.metadata().contains_key(REQUIRED) {
+            *self.required.entry(path.to_owned()).or_default() |= has_value;
+        }
+        if !has_value {
+            return;
+        }
+        if let Some(choices) = texts(field, CHOICES)
+            && let Ok(own) = arrow_cast::cast(cells, &DataType::LargeUtf8)
+        {
+            let choices: HashSet<&str> = choices.iter().map(String::as_str).collect();
+            if own.as_string::<i64>().iter().flatten().any(|text| !choices.contains(text)) {
+                self.unlisted.insert(path.to_owned());
+            }
+        }
+        let parts = children(field.data_type());
+        if let Some(structs) = cells.as_struct_opt() {
+            for (part, cells) in parts.iter().zip(structs.columns()) {
+                self.see(part, &format!("{path}.{}", part.name()), cells);
+            }
+        } else if let (Some(lists), [item]) = (cells.as_list_opt::<i32>(), &parts[..]) {
+            self.see(item, path, lists.values());
+        }
+    }
+
+    /// Adds the findings about further rows.
+    pub fn add(&mut self, other: Findings) {
+        for (path, has_value) in other.required {
+            *self.required.entry(path).or_default() |= has_value;
+        }
+        self.unlisted.extend(other.unlisted);
+    }
+
+    /// Returns the warnings about all rows so far.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (path, _) in self.required.iter().filter(|(_, has_value)| !**has_value) {
+            warnings.push(format!(
+                "the model requires the field {path}, and no record that was read has it, so its column is null: check its \
+                 name and its alias, or make it optional"
+            ));
+        }
+        for path in &self.unlisted {
+            warnings.push(format!(
+                "field {path} has a value that its enum or literal lacks, which is read as it is: add the value to the model"
+            ));
+        }
+        warnings
+    }
+}
