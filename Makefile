@@ -30,6 +30,8 @@ OLD_PYTEST := $(VENV)/.oldest-pytest/.complete
 ALL := --workspace --features test-util
 SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src python -type f -not -name '*.pyc')
 PY := python tests notebooks packaging
+# The site cuts off longer lines of the examples.
+EXAMPLES := --line-length 88 README.md docs
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
@@ -117,6 +119,7 @@ verify: $(TOOLS) ## check the format, lints, Python types, each set of features,
 	cargo fmt --check && rustfmt --edition 2024 --check $(API_FILES)
 	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
+	$(BIN)/ruff format --check $(EXAMPLES)
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	for features in '' --no-default-features; do \
 	  PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
@@ -132,6 +135,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt && rustfmt --edition 2024 $(API_FILES)
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
+	$(BIN)/ruff format $(EXAMPLES)
 
 # The wheel that users get replaces the one of the tests, until they run again.
 bench: peers $(MIRROR_MAKER) ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md

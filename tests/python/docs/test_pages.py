@@ -1,9 +1,10 @@
-"""The manual has no dead link, and no page that its navigation lacks."""
+"""The manual has no dead link, no page that its navigation lacks, and no example that is hard to read."""
 
+import ast
 import re
 
 from support import ROOT
-from support.manual import DOCS, FENCE, PAGES, name_of
+from support.manual import DOCS, FENCE, PAGES, blocks, name_of
 
 
 def test_each_link_leads_to_a_file() -> None:
@@ -19,6 +20,19 @@ def test_each_page_is_in_the_navigation_and_in_an_index() -> None:
     indexes = DOCS.rglob("index.md")
     linked = {index.parent / page for index in indexes for page in re.findall(r"[\w/-]+\.md", index.read_text())}
     assert linked | {DOCS / "index.md"} == pages
+
+
+def test_each_line_of_an_example_fits_the_site_and_is_one_step() -> None:
+    """`make fix` breaks long lines, but neither texts, comments nor an assignment of several values."""
+    for page in PAGES:
+        for block in blocks(page):
+            if block.language != "python":
+                continue
+            for line in block.text.splitlines():
+                assert len(line) <= 88, f"{name_of(page)}: {line}"
+            for node in ast.walk(ast.parse(block.text)):
+                if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple):
+                    assert not isinstance(node.value, ast.Tuple), f"{name_of(page)}: {ast.unparse(node)}"
 
 
 def test_the_extra_in_readme_has_what_its_example_needs() -> None:
