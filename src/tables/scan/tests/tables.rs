@@ -27,7 +27,7 @@ fn column(name: &str) -> Made {
 /// Returns the record of each row, or the reason why it has none.
 fn records(batch: &RecordBatch, options: &TableOptions) -> Vec<Result<Row, String>> {
     let plan = TablePlan::new(&batch.schema(), options).unwrap();
-    let rows = Rows::new(&plan, batch).unwrap();
+    let rows = Rows::new(&plan, batch, 0).unwrap();
     let mut made = Vec::new();
     let mut start = 0;
     // Stops and continues at each row.
@@ -263,7 +263,7 @@ fn timestamps_of_each_unit_become_milliseconds() {
     let late = table(vec![("at", Arc::new(TimestampSecondArray::from(vec![i64::MAX])))]);
     let options = TableOptions { timestamp: Some("at".to_owned()), ..TableOptions::default() };
     let plan = TablePlan::new(&late.schema(), &options).unwrap();
-    let error = Rows::new(&plan, &late).err().unwrap().to_string();
+    let error = Rows::new(&plan, &late, 0).err().unwrap().to_string();
     assert!(error.contains("is out of range"), "{error}");
 }
 
