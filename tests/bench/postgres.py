@@ -1,6 +1,6 @@
 """What a sink and a capture cost, beside the sinks of Quix Streams and dlt. Prints a table.
 
-postgres.py [--rows COUNT] [--runs COUNT] [--peers PYTHON] [--only-cpu] [--write]
+postgres.py [--rows COUNT] [--runs COUNT] [--peers PYTHON] [--only JOB ...] [--only-cpu] [--write]
 
 PYTHON is the interpreter of an environment with `quixstreams[postgresql]`, `dlt[postgres]`, pyarrow and this package.
 `--only-cpu` leaves out the runs with ten times the rows. The changes of a capture are one transaction, so with 500,000
@@ -102,7 +102,7 @@ def cost(python: str, *arguments: object, script: str = __file__) -> tuple[float
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
 
 
-def main(count: int, runs: int, peers: str | None, only_cpu: bool, write: bool) -> None:
+def main(count: int, runs: int, peers: str | None, only: list[str], only_cpu: bool, write: bool) -> None:
     """Print the table."""
     sys.path.append(str(Path(__file__).parents[1]))
     from report import cell, publish, table
@@ -136,7 +136,7 @@ def main(count: int, runs: int, peers: str | None, only_cpu: bool, write: bool) 
         lines = []
         for job, title in JOBS.items():
             is_peer = job in ("quix", "dlt")
-            if peers or not is_peer:
+            if job in only and (peers or not is_peer):
                 # The first run of a program compiles its modules.
                 start = min(run(job, FEW)[0] for _ in range(2))
                 cpu, memory = zip(*(run(job, count) for _ in range(runs)), strict=True)
@@ -154,6 +154,7 @@ if __name__ == "__main__":
     parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--peers")
+    parser.add_argument("--only", nargs="+", choices=JOBS, default=list(JOBS))
     parser.add_argument("--only-cpu", action="store_true")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
@@ -161,4 +162,4 @@ if __name__ == "__main__":
     if given.job:
         {"quix": quix, "dlt": dlt, "fill": fill}.get(given.job[0], ours)(*given.job[:4], int(given.job[4]))
     else:
-        main(given.rows, given.runs, given.peers, given.only_cpu, given.write)
+        main(given.rows, given.runs, given.peers, given.only, given.only_cpu, given.write)

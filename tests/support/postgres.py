@@ -133,7 +133,7 @@ def postgres() -> Iterator[Postgres]:
             "init", "-o", f"-N -A scram-sha-256 -U boss --pwfile {server.folder}/password -E UTF8 --no-locale"
         )
         settings = "wal_level=logical fsync=off timezone=Asia/Kathmandu datestyle=German max_replication_slots=50"
-        settings += " synchronous_standby_names=missing synchronous_commit=local"
+        settings += " synchronous_standby_names=missing synchronous_commit=local max_prepared_transactions=2"
         server.control("start", "-o", f"-k '' -h 127.0.0.1 -p {server.port} -c {' -c '.join(settings.split())}")
         try:
             server.admin(f"CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'")

@@ -13,6 +13,7 @@ Crash: the file is lost, and the next read fills another one.
 
 from __future__ import annotations
 
+import itertools
 import sqlite3
 from typing import TYPE_CHECKING, Any
 
@@ -32,9 +33,9 @@ CREATE TABLE fresh (key BLOB PRIMARY KEY) WITHOUT ROWID;
 CREATE TABLE held (key BLOB UNIQUE, row BLOB);
 CREATE TABLE seen (id INTEGER PRIMARY KEY);
 CREATE TABLE parts (id INTEGER PRIMARY KEY, rows BLOB);"""
-_UPSERT = "INSERT INTO topic (key, row) VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET row = excluded.row"
-# The most parameters of a statement in an old SQLite, and the most rows of a step.
-_PARAMETERS, STEP_ROWS = 999, 20_000
+_UPSERT = "INSERT INTO topic (key, row) VALUES {} ON CONFLICT (key) DO UPDATE SET row = excluded.row"
+# An even number of parameters that an old SQLite takes in a statement, and the most rows of a step.
+_PARAMETERS, STEP_ROWS = 998, 20_000
 
 
 def _limited(rows: Iterable[Any]) -> list[Any]:
@@ -49,12 +50,19 @@ def _limited(rows: Iterable[Any]) -> list[Any]:
     return taken
 
 
+def _parameters(values: Iterable[Any]) -> Iterator[list[bytearray]]:
+    """Yield the parameters of one statement after another. `sqlite3` binds a `bytearray` much faster than `bytes`."""
+    remaining = map(bytearray, values)
+    while some := list(itertools.islice(remaining, _PARAMETERS)):
+        yield some
+
+
 class RowFile:
     """See the module. Keys and rows are the bytes of their JSON."""
 
     def __init__(self) -> None:
         """Create it without rows."""
-        self._db = sqlite3.connect("")
+        self._db = sqlite3.connect("", cached_statements=16)
         self._db.executescript(_TABLES)
 
     def close(self) -> None:
@@ -75,15 +83,18 @@ class RowFile:
 
     def _find(self, columns: str, table: str, keys: Sequence[bytes]) -> Iterator[Any]:
         if self._db.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchone() is not None:
-            for first in range(0, len(keys), _PARAMETERS):
-                some = keys[first : first + _PARAMETERS]
+            for some in _parameters(keys):
                 marks = ",".join("?" * len(some))
                 yield from self._db.execute(f"SELECT {columns} FROM {table} WHERE key IN ({marks})", some)
+
+    def _upsert(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        for some in _parameters(itertools.chain.from_iterable(rows)):
+            self._db.execute(_UPSERT.format(",".join(["(?,?)"] * (len(some) // 2))), some)
 
     def store(self, rows: dict[bytes, bytes | None]) -> None:
         """Note the rows that the topic has for some keys. `None` is a tombstone."""
         self._db.executemany("DELETE FROM topic WHERE key = ?", [(key,) for key, row in rows.items() if row is None])
-        self._db.executemany(_UPSERT, [(key, row) for key, row in rows.items() if row is not None])
+        self._upsert((key, row) for key, row in rows.items() if row is not None)
 
     def forget_table(self) -> None:
         """Forget all that is known of the table, and keep the rows of the topic."""
@@ -163,5 +174,5 @@ class RowFile:
         if fresh := {key for (key,) in self._find("key", "fresh", keys)}:
             rows = rows.filter([key not in fresh for key in keys])
             keys = [key for key in keys if key not in fresh]
-        self._db.executemany(_UPSERT, zip(keys, rows["after"].cast(pa.binary()).to_pylist(), strict=True))
+        self._upsert(zip(keys, rows["after"].cast(pa.binary()).to_pylist(), strict=True))
         return rows

@@ -110,7 +110,9 @@ def test_a_new_table_waits_for_its_writers_and_the_others_go_on(small: Case, mon
             until("it waits", lambda: "to read table public.u" in (live.status().waits_for or ""))
             small.db("DELETE FROM t WHERE id = 1")
             until("the other table goes on", lambda: live.status().written == 2)
-            writer.commit()
+            writer.execute(f"PREPARE TRANSACTION '{small.name}'")
+            until("it still waits", lambda: "a prepared transaction" in (live.status().waits_for or ""))
+            small.db(f"COMMIT PREPARED '{small.name}'")
             until("the row is read", lambda: live.status().written == 3)
 
 
@@ -280,26 +282,40 @@ def test_a_state_of_the_format_capture_1_continues(small: Case) -> None:
     assert not small.saved()["reading"]
 
 
-@pytest.mark.parametrize("move", ["promote", "failover"])
-def test_a_capture_goes_on_after_a_move(case: Case, move: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("move", "ahead", "expected"),
+    [
+        ("promote", "", "u"),
+        ("failover", "", "ud-r"),
+        ("failover", ".public.t", "u"),
+        ("failover", "-state", "ud-r"),
+    ],
+)
+def test_a_capture_goes_on_after_a_move(
+    case: Case, move: str, ahead: str, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int")
     with sl.Cluster() as old, sl.Cluster() as new, ExitStack() as stack:
         first, second = Case(old, case.db), Case(new, case.db)
         first.after("INSERT INTO t VALUES (1, 1), (2, 2)")
         new.mirror(old).run(until="latest")
         first.after("DELETE FROM t WHERE id = 1; UPDATE t SET v = 3; INSERT INTO t VALUES (4, 4)")
+        confirmed = f"confirmed_flush_lsn - '0/0' >= {first.saved()['lsn']}"
+        until("only a read can make up for these changes", lambda: case.slot(confirmed))
+        if ahead:
+            new.mirror(old, topics=case.name + ahead).run(until="latest")
         getattr(new.mirror(old), move)()
         second.new()
         if move == "promote":
             monkeypatch.setattr(session, "Read", None)
         else:
             stack.enter_context(pytest.warns(UserWarning, match="after a failover"))
-        written = second.after("UPDATE t SET v = 5 WHERE id = 2")
+        assert second.after("UPDATE t SET v = 5 WHERE id = 2") == expected
         stack.close()
-        assert written == {"promote": "u", "failover": "ud-r"}[move]
         assert second.rows == {2: {"v": 5}, 4: {"v": 4}}
         monkeypatch.setattr(session, "Read", None)
         assert second.after("DELETE FROM t WHERE id = 2") == "d-"
+        assert new.sql(f"FROM {case.name}.t").fetchall() == [(4, 4)]
 
 
 def test_the_lag_is_measured_while_a_step_is_stuck(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
