@@ -47,6 +47,13 @@ FIRST = (
     ("soak/test_upgrade.py",),
     ("peers/cluster/test_chaos.py",),
     ("peers/clients/test_kafka_streams.py",),
+    (
+        "peers/postgres/test_postgres_migrations.py",
+        "peers/postgres/test_postgres_read_model.py",
+        "peers/postgres/test_postgres_sources.py",
+        "peers/postgres/test_postgres_tables.py",
+        "peers/postgres/test_postgres_django.py",
+    ),
     ("python/scans/test_engines.py",),
     ("python/testing/test_pytest_plugin.py",),
     ("python/testing/test_explore_gallery.py",),

@@ -37,25 +37,26 @@ def _grant(db: Connection, table: str, privileges: Sequence[str]) -> str | None:
     return f"GRANT {', '.join(missing)} ON {table} TO {quoted(db.info.user)}" if missing else None
 
 
+def _can_save(db: Connection, spec: SinkSpec, state: str) -> bool:
+    """Return whether the role can save the state. Only a first start inserts it, and only a reset deletes it."""
+    if _grant(db, state, ["SELECT", "UPDATE"]):
+        return False
+    return bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name)) or not _grant(db, state, ["INSERT"])
+
+
 def check_permissions(db: Connection, spec: SinkSpec, target: Target) -> None:
     """Refuse a role with which no step could succeed."""
     role = quoted(db.info.user)
     state, rejected = (quoted(target.schema, name) for name in ("strandline_state", "strandline_rejected"))
     statements = [_grant(db, quoted(target.schema, target.name), ["INSERT"])]
     has_state, has_rejected = (one(db, "SELECT to_regclass($1) IS NOT NULL", name) for name in (state, rejected))
-    if has_state:
-        statements.append(_grant(db, state, ["SELECT", "UPDATE"]))
-    if has_state and not any(statements) and not one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name):
-        statements.append(_grant(db, state, ["INSERT"]))
+    if has_state and not _can_save(db, spec, state):
+        statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
     if not (has_state and has_rejected) and not one(db, "SELECT has_schema_privilege($1, 'CREATE')", target.schema):
         statements.append(f"GRANT CREATE ON SCHEMA {quoted(target.schema)} TO {role}")
     if target.is_staged and not one(db, "SELECT has_database_privilege(current_database(), 'TEMPORARY')"):
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
     if any(statements):
-        if has_state:
-            # The role may be new to the states of other sinks, and then needs all that a first start does.
-            statements = [it for it in statements if it and state not in it]
-            statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
         advice = "; ".join(filter(None, [*statements, *_later_grants(db, spec, target, has_rejected)]))
         raise PipelineError(f"sink {spec.name!r} cannot run, because its role lacks a permission: run {advice}")
 
