@@ -12,6 +12,7 @@ import strandline as sl
 from strandline._postgres import rowfile
 from strandline._scans import job_tables
 from support.captures import Case
+from support.waiting import until
 
 AT = dt.datetime(2026, 3, 1, 1, 2, 3, 4)
 # The type and the text in PostgreSQL, and the type and the value in SQL.
@@ -98,3 +99,16 @@ def test_a_view_of_a_captured_table_follows_its_changes_and_migrations(small: Ca
         small.after(statement)
         total.run(until="latest")
         assert small.cluster.sql(f"FROM views.{name}").fetchall() == small.db("SELECT sum(v) FROM t")
+
+
+def test_a_running_view_never_sees_half_a_transfer(small: Case) -> None:
+    small.db.table("u", "id int PRIMARY KEY, v int")
+    small.after("INSERT INTO u VALUES (1, 0)", ["t", "u"])
+    sums = [f"(SELECT sum(v) FROM {small.name}.{table})" for table in "tu"]
+    name = f"{small.name}_balance"
+    view = small.cluster.view(name, f"SELECT {sums[0]} + {sums[1]} AS total, {sums[1]} AS moved")
+    with small.capture(["t", "u"]).start(), view.start() as live:
+        for moved in range(1, 6):
+            small.db("UPDATE t SET v = v - 1 WHERE id = 1; UPDATE u SET v = v + 1")
+            until("the view has the transfer", lambda moved=moved: live.to_polars()["moved"].item() == moved)
+    assert set(small.cluster.topic(name).to_pyarrow(value_format="json")["total"].to_pylist()) == {3}

@@ -115,8 +115,15 @@ def of_pipeline() -> list[object]:
 
 
 def of_postgres() -> list[object]:
-    before, after = [(1, "Ada", 120), (2, "Grace", 36)], [(1, "Ada", 120), (2, "Grace", 60)]
-    return ["Capture 'shop': COUNTS", "Sink 'invoices': COUNTS", before, after, ("u", 30, 50), []]
+    first = {"Ada": 100, "Grace": 50, "Linus": 70}
+    return [
+        "Capture 'shop': COUNTS",
+        "View 'revenue': COUNTS",
+        first,
+        first | {"Grace": 110},
+        {"Ada": 100, "Grace": 110},
+        [],
+    ]
 
 
 # The output of every cell that has one, because a notebook can run and still show wrong results.
@@ -134,7 +141,7 @@ def comparable(outputs: list[str]) -> list[str]:
     """Return the outputs without pictures, and without sizes on disk, which depend on how records were batched."""
     texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
     # The counts of a running pipeline depend on when it is shown.
-    texts = [re.sub(r"^((?:Pipeline|Sink|Capture) '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
+    texts = [re.sub(r"^((?:Pipeline|View|Capture) '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
     return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
 
