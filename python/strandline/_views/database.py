@@ -36,7 +36,10 @@ class Database:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strandline-view-")))
             config: Any = {"python_enable_replacements": False, "threads": 1, "temp_directory": str(folder / "spilled")}
             self.connection = stack.enter_context(duckdb.connect(config=config))
-            self.connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
+            self.connection.execute("SET TimeZone = 'UTC'")
+            # In a notebook that cannot show a progress bar, DuckDB refuses even to switch it off.
+            with suppress(duckdb.InvalidInputException):
+                self.connection.execute("SET enable_progress_bar = false")
             file = folder / "inputs.duckdb"
             literal = str(file).replace("'", "''")
             self.connection.execute(f"ATTACH '{literal}' AS {quoted(_FILE)} (RECOVERY_MODE 'no_wal_writes')")

@@ -3,6 +3,7 @@
 import json
 import math
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from support.brokers import strandline_binary
 from support.views import put, rows, stepped
 from support.waiting import until
 
-TOTALS = "SELECT customer, sum(amount)::BIGINT AS total FROM orders GROUP BY ALL"
+TOTALS = "SELECT customer, sum(amount) AS total FROM orders GROUP BY ALL"
 ORDERS = {1: {"customer": "a", "amount": 5}, 2: {"customer": "b", "amount": 1}, 3: {"customer": "c", "amount": 2}}
 CONSTANTS = [
     "1::TINYINT",
@@ -244,3 +245,19 @@ def test_watch_prints_each_new_result_and_writes_nothing(cluster: sl.Cluster) ->
         finally:
             process.kill()
     assert [topic for topic in cluster.topics() if topic != "_schemas"] == ["orders"]
+
+
+IN_A_KERNEL = """
+import sys, types
+shell = types.SimpleNamespace(config={"IPKernelApp": {}})
+sys.modules["IPython"] = types.ModuleType("IPython")
+sys.modules["IPython"].get_ipython = lambda: shell
+sys.modules["ipywidgets"] = None
+import strandline as sl
+with sl.Cluster() as cluster:
+    print(cluster.view("v", "SELECT 1 AS one").run(until="latest").written)
+"""
+
+
+def test_a_view_runs_in_a_kernel_without_ipywidgets() -> None:
+    assert subprocess.check_output([sys.executable, "-c", IN_A_KERNEL], text=True) == "1\n"
