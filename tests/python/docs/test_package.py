@@ -76,11 +76,11 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a
     # subclass of a named tuple.
     allowed = tmp_path / "allowed"
-    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_pipelines\.\w+\.pa"
+    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_\w+\.\w+\.pa|_views\.stored\._types"
     names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
     names += r"|_workers\.loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"
-    names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status|_jobs\.\w+\.pa"
+    names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
     # psycopg's own overloads.
     names += r"|_postgres\.database\.Connection\.cursor"
     allowed.write_text(rf"strandline\.({names})")
