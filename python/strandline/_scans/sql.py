@@ -94,10 +94,16 @@ def _options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[
             tables[name] = value
         elif value is not None:
             options[name] = value
-        if name not in _OPTIONS and isinstance(value, str | bool):
+        if name not in _OPTIONS and _is_plain(value):
             advice = f"a keyword must be a table, or one of start, end, {', '.join(_OPTIONS)}"
             raise TypeError(f"{name} is {value!r}: {advice}")
     return options, tables
+
+
+def _is_plain(value: object) -> bool:
+    """Return whether a value can only be meant for an option. DuckDB takes a list of NumPy's arrays as a table."""
+    items = value if isinstance(value, list | tuple | set) else [value]
+    return all(isinstance(item, str | int | type) for item in items)
 
 
 def _shows_tables(read: syntax.Reads) -> bool:

@@ -140,6 +140,8 @@ def test_a_table_may_have_the_name_of_an_option(cluster: sl.Cluster) -> None:
     assert typed.fetchall() == [("13",)]
     with pytest.raises(TypeError, match=r"parse_date is True: .* parse_dates"):
         cluster.sql("FROM orders", parse_date=True)
+    with pytest.raises(TypeError, match=r"colums is \['id'\]: .* columns"):
+        cluster.sql("FROM orders", colums=["id"])
 
 
 def test_show_tables_lists_the_topics(cluster: sl.Cluster) -> None:
