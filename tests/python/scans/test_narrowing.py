@@ -1,6 +1,7 @@
 """A query reads only the records that it needs, with the same result, and no reader keeps a process from ending."""
 
 import datetime as dt
+import signal
 import subprocess
 import sys
 from typing import Any
@@ -90,29 +91,54 @@ def test_a_limit_stops_the_reading_of_a_streamed_topic(
     assert len(batches) < 20
 
 
-# A thread of Arrow still reads a scan without an end when the program ends.
-ABANDONING = """
-import sys, threading
-import pyarrow as pa, pyarrow.dataset, strandline as sl
+# The start of a program whose scans have no end. With `interrupts`, it gets a Ctrl-C while a library reads the scan.
+ENDLESS = """
+import os, signal, threading
+import pyarrow as pa, strandline as sl
 from strandline._scans import reading
 
 cluster = sl.Cluster()
 with cluster.producer() as producer:
     producer.send_table("events", pa.table({"n": range(5000)}))
+scan = cluster.topic("events").scan(value_format="json", schema={"n": pa.int64()})
 complete, is_reading = reading.complete, threading.Event()
 
 def endless(scan, views):
     while True:
         yield from complete(scan, views)
+        if interrupts and not is_reading.is_set():
+            os.kill(os.getpid(), signal.SIGINT)
         is_reading.set()
 
 reading.complete = endless
-scan = cluster.topic("events").scan(value_format="json", schema={"n": pa.int64()})
-reader = scan.dataset().scanner(filter=pa.dataset.field("n") < 0).to_reader()
-assert is_reading.wait(30)
 """
+# Each statement leaves a reader before the end of the scan. Dask cannot, because its tasks read whole splits.
+ABANDONING = {
+    "pyarrow": "reader = scan.dataset().scanner(filter=pa.dataset.field('n') < 0).to_reader()",
+    "duckdb": "reader = scan.to_duckdb().to_arrow_reader(20_000); reader.read_next_batch()",
+    "polars": "frames = iter(scan.scan_polars().collect_batches(chunk_size=20_000)); next(frames)",
+}
+# Each statement reads until it is interrupted.
+READING = {
+    "pyarrow": "scan.dataset().to_table(filter=pa.dataset.field('n') < 0)",
+    "duckdb": "scan.to_duckdb().sum('n').fetchall()",
+    "polars": "scan.scan_polars().select('n').sum().collect(engine='streaming')",
+}
 
 
-def test_a_reader_on_a_thread_of_arrow_lets_the_process_end() -> None:
-    ended = subprocess.run([sys.executable, "-c", ABANDONING], capture_output=True, text=True, timeout=60, check=False)
-    assert (ended.returncode, ended.stderr) == (0, "")
+def ended(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[str]:
+    program = f"interrupts = {interrupts}\n{ENDLESS}\n{statement}\nassert is_reading.wait(60)"
+    return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90, check=False)
+
+
+@pytest.mark.parametrize("library", ABANDONING)
+def test_an_abandoned_reader_lets_the_process_end(library: str) -> None:
+    process = ended(ABANDONING[library], interrupts=False)
+    assert (process.returncode, process.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("library", READING)
+def test_ctrl_c_ends_a_process_that_reads(library: str) -> None:
+    process = ended(READING[library], interrupts=True)
+    assert "KeyboardInterrupt" in process.stderr
+    assert process.returncode in (1, -signal.SIGINT), process.stderr

@@ -433,6 +433,17 @@ def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None
     assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()
 
 
+def test_epoch_milliseconds_warn_in_an_output_of_microseconds(topic: Subject) -> None:
+    topic.send_json({"t": 1_767_268_800_000})
+    output = f"{topic.topic}-out"
+    schema = record("R", t=MICROS)
+    pipeline = topic.cluster.pipeline(
+        topic.topic, "SELECT t FROM rows", inputs={"rows": topic.topic}, output=output, output_schema=schema
+    )
+    with pytest.warns(UserWarning, match="look like .*milliseconds"):
+        assert pipeline.run(until="latest").written == 1
+
+
 def test_epoch_milliseconds_warn_in_a_state_of_microseconds() -> None:
     inputs: dict[str, Any] = {
         "rows": "rows",

@@ -79,3 +79,14 @@ def test_a_day_number_warns_and_a_header_may_have_capitals(topic: Subject, tmp_p
     assert "field day has the number 46035" in warnings("id,day\n2,46035\n", *load)
     assert warnings('{"id":3,"day":46035}\n' * 2, "produce").count("spreadsheet") == 1
     assert [row["day"] for row in topic.rows()] == [dt.date(2026, 1, 13)] + [dt.date(2096, 1, 15)] * 3
+
+
+@pytest.mark.parametrize("command", [["produce"], ["load", "-", "--format", "jsonl"], ["load", "-", "--format", "csv"]])
+def test_a_number_in_another_unit_is_written_with_a_warning(topic: Subject, tmp_path: Path, command: list[str]) -> None:
+    (tmp_path / "schema").write_text(json.dumps(record("R", at=logical("long", "timestamp-micros"))))
+    line = [str(strandline_binary()), command[0], topic.topic, *command[1:], "-b", topic.cluster.bootstrap_servers]
+    line += ["--schema", str(tmp_path / "schema"), "--schema-registry", topic.cluster.schema_registry_url]
+    stdin = "at\n1767268800000\n" if "csv" in command else '{"at": 1767268800000}\n'
+    done = subprocess.run(line, input=stdin, capture_output=True, text=True, timeout=60, check=True)
+    assert "its numbers look like milliseconds" in done.stderr
+    assert topic.rows() == [{"at": dt.datetime(1970, 1, 21, 10, 54, 28, 800_000, dt.timezone.utc)}]
