@@ -279,7 +279,7 @@ class World:
         for source, output in CHAIN:
             is_first = source == "clicks"
             query = f"SELECT {'value' if is_first else 'click'} AS click FROM records"
-            inputs = {"records": sl.rows(source, value="utf8" if is_first else "json")}
+            inputs = {"records": sl.rows(source, value_format="text" if is_first else "json")}
             life.cluster.pipeline(f"to-{output}", query, inputs=inputs, output=output).run(until="latest")
             found = Counter(json.loads(record.value)["click"] for record in scanned(life.cluster, output))
             assert expected <= set(found), f"the records of {output}"

@@ -269,12 +269,12 @@ def test_a_topic_is_scanned_in_each_format(run: Run, table: str, bootstrap: str)
         {"partition": 0, "offset": 1, "key": "AA", "value": '{"n": 2, "s": null}', "headers": [H]},
         {"partition": 1, "offset": 0, "key": "DL", "value": '{"n": 3}', "headers": []},
     ]
-    typed = ("--value", "json", "--columns", "carrier=key,n,s")
+    typed = ("--value-format", "json", "--columns", "carrier=key,n,s")
     assert run("scan", table, "--format", "csv", *typed) == 'carrier,n,s\nUA,1,"a,b"\nAA,2,\nDL,3,\n'
     assert run("scan", table, *typed, "--limit", "2") == "carrier  n  s\nUA       1  a,b\nAA       2  -\n"
-    renamed = run("scan", table, "--value", "json", "--columns", "offset,order_id=n,unitPrice=s")
+    renamed = run("scan", table, "--value-format", "json", "--columns", "offset,order_id=n,unitPrice=s")
     assert renamed.split()[:3] == ["offset", "order_id", "unitPrice"]
-    command = [BINARY, "scan", table, "-b", bootstrap, "--format", "arrow", "--key", "utf8", *typed]
+    command = [BINARY, "scan", table, "-b", bootstrap, "--format", "arrow", "--key-format", "text", *typed]
     with pa.ipc.open_stream(subprocess.run(command, capture_output=True, timeout=60, check=True).stdout) as reader:
         assert [str(field.type) for field in reader.schema] == ["large_string", "int64", "string"]
         assert reader.read_all().to_pydict() == {
@@ -287,6 +287,12 @@ def test_a_topic_is_scanned_in_each_format(run: Run, table: str, bootstrap: str)
 H = {"key": "h", "value": "1"}
 
 
+def test_a_scan_takes_the_older_flags_and_does_not_show_them(run: Run, table: str) -> None:
+    older = ("--key", "utf8", "--value", "json", "--isolation", "read_committed")
+    assert run("scan", table, *older, "--format", "csv", "--columns", "key,n") == "key,n\nUA,1\nAA,2\nDL,3\n"
+    assert {"--key", "--value", "--isolation"}.isdisjoint(run("scan", "--help").split())
+
+
 def test_a_scan_has_the_given_bounds(run: Run, table: str) -> None:
     read = lambda *args: run("scan", table, "--format", "csv", "--columns", "key", *args).split()[1:]  # noqa: E731
     assert read() == ["UA", "AA", "DL"]
@@ -296,7 +302,7 @@ def test_a_scan_has_the_given_bounds(run: Run, table: str) -> None:
     assert read("--start", "1h") == ["UA", "AA", "DL"]
     assert read("--end", "2013-01-01T05:15:00Z") == []
     assert read("--start", "latest") == []
-    assert read("--isolation", "read_committed", "--limit", "2") == ["UA", "AA"]
+    assert read("--isolation-level", "read_committed", "--limit", "2") == ["UA", "AA"]
 
 
 def test_a_scan_shows_a_table_s_first_rows_and_says_so(run: Run, topic: str, bootstrap: str) -> None:
@@ -310,7 +316,7 @@ def test_a_scan_shows_a_table_s_first_rows_and_says_so(run: Run, topic: str, boo
 
 @pytest.mark.parametrize("form", [["--format", "parquet"], ["--format=parquet"]])
 def test_a_scan_is_written_as_parquet(bootstrap: str, table: str, tmp_path: Path, form: list[str]) -> None:
-    command = [sys.executable, "-m", "strandline", "scan", table, "-b", bootstrap, "--key", "utf8", *form]
+    command = [sys.executable, "-m", "strandline", "scan", table, "-b", bootstrap, "--key-format", "text", *form]
     with open(tmp_path / "t.parquet", "wb") as file:
         subprocess.run(command, stdout=file, timeout=60, check=True)
     assert pq.read_table(tmp_path / "t.parquet").column("key").to_pylist() == ["UA", "AA", "DL"]
@@ -322,13 +328,15 @@ def test_a_scan_is_written_as_parquet(bootstrap: str, table: str, tmp_path: Path
 def test_an_invalid_scan_is_refused_with_a_sentence(run: Run, table: str) -> None:
     assert "it must be table, json, csv, arrow or parquet" in run("scan", table, "--format", "xml", fails=2)
     assert '--start "soon": it must be earliest' in run("scan", table, "--start", "soon", fails=1)
-    assert '--key-format is "words": it must be one of binary' in run("scan", table, "--key", "words", fails=1)
+    assert '--key-format is "words": it must be one of binary' in run("scan", table, "--key-format", "words", fails=1)
     assert 'there is no column "size"' in run("scan", table, "--columns", "size", fails=1)
     assert "has no partition 7: it has 3" in run("scan", table, "-p", "7", fails=1)
     assert "UNKNOWN_TOPIC_OR_PARTITION" in run("scan", f"{table}-not", fails=1)
-    output = run("scan", table, "--key", "int64", "--format", "json", fails=1)
+    output = run("scan", table, "--key-format", "int64", "--format", "json", fails=1)
     assert f"the key of the record at offset 0 of {table}-0 is not int64: it must have 8 bytes" in output
-    nulls = run("scan", table, "--key", "int64", "--errors", "null", "--format", "csv", "--columns", "offset,key")
+    nulls = run(
+        "scan", table, "--key-format", "int64", "--errors", "null", "--format", "csv", "--columns", "offset,key"
+    )
     assert nulls == "offset,key\n0,\n1,\n0,\n"
 
 

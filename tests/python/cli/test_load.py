@@ -200,7 +200,7 @@ def test_parquet_on_stdout_is_complete_or_unreadable(
     with cluster.producer() as producer:
         producer.send(topic.name, '{"a":1}')
         producer.send(topic.name, '{"a":').result()
-    written = ("--value", "json", "--format", "parquet")
+    written = ("--value-format", "json", "--format", "parquet")
     done = command("scan", *written)
     assert done.returncode == 1
     with pytest.raises(pa.ArrowInvalid):
@@ -226,7 +226,7 @@ def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.
     command = [sys.executable, "-m", "strandline", "load", topic.name, str(file), "-b", cluster.bootstrap_servers]
     subprocess.run(command, check=True, capture_output=True)
     names = ["Lee, Ann", 'Bo "B"\nBerg', ' "Hi" she said', 'a, "b"', ' 5" nail']
-    assert topic.to_polars(value="json", columns=["id", "name"]).rows() == list(enumerate(names, 1))
+    assert topic.to_polars(value_format="json", columns=["id", "name"]).rows() == list(enumerate(names, 1))
 
 
 @pytest.mark.parametrize(

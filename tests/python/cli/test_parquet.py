@@ -152,7 +152,7 @@ def test_a_scan_is_written_as_pyarrow_writes_it(cluster: sl.Cluster, topic: sl.T
         producer.send(topic, {"n": 1.5, "none": None, "empty": {}, "deep": [{"e": {}, "n": 1}]}, headers={"h": "v"})
         producer.send(topic, {"empty": None, "deep": [{"e": None}, None]}, key="k")
     topic.write_parquet(tmp_path / "t.parquet", value_format="json", end=end)
-    done = run(cluster, "scan", topic.name, "--value", "json", "--end", end, "--format", "parquet")
+    done = run(cluster, "scan", topic.name, "--value-format", "json", "--end", end, "--format", "parquet")
     assert done.returncode == 0, done.stderr.decode()
     written, expected = pq.read_table(pa.BufferReader(done.stdout)), pq.read_table(tmp_path / "t.parquet")
     assert written.to_pylist() == expected.to_pylist()

@@ -106,7 +106,7 @@ WAYS = {
     """,
     "JSON that is none": """
         try:
-            topic.scan(value="json", schema=pa.schema([("a", pa.int64())])).to_pyarrow()
+            topic.scan(value_format="json", schema=pa.schema([("a", pa.int64())])).to_pyarrow()
         except sl.KafkaError:
             pass
         else:

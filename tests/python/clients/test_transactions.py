@@ -42,7 +42,7 @@ def test_records_appear_at_the_end_of_the_block(cluster: sl.Cluster) -> None:
                 producer.send("ends", f"kept {partition}", partition=partition).result(30)
             assert committed(cluster, "ends") == []
             assert scanned(cluster, "ends") == []
-            assert scanned(cluster, "ends", isolation="read_uncommitted") == [b"kept 0", b"kept 1"]
+            assert scanned(cluster, "ends", isolation_level="read_uncommitted") == [b"kept 0", b"kept 1"]
 
         def fail() -> None:
             with producer.transaction():

@@ -114,7 +114,10 @@ def test_nan_in_the_own_output_is_null_before_and_after_a_restart(cluster: sl.Cl
 @pytest.mark.parametrize("value_format", ["avro", "protobuf"])
 def test_values_with_a_schema_on_both_sides(cluster: sl.Cluster, value_format: Any) -> None:
     query = "SELECT window_start, name, sum(ts)::BIGINT AS ts FROM events JOIN users USING (id) GROUP BY ALL"
-    inputs = {"events": sl.rows("in", time="ts", value="schema"), "users": sl.table("users", key="id", value="schema")}
+    inputs = {
+        "events": sl.rows("in", time="ts", value_format="schema"),
+        "users": sl.table("users", key="id", value_format="schema"),
+    }
     with cluster.producer() as producer:
         users = pa.table({"id": [1], "name": ["Ada"]})
         producer.send_table("users", users, key="id", keep_key=True, value_format=value_format)

@@ -60,7 +60,7 @@ def test_an_output_takes_the_later_values_of_untyped_columns(cluster: sl.Cluster
     for ts, text in [(0, None), (1000, "a")]:
         put(cluster, {"ts": ts, "note": text, "user": text, "tags": [text] if text else []})
         pipeline(cluster, renamed, inputs=INFERRED, key="user", value_format=value_format).run(until="end")
-    last = cluster.topic("out").to_pyarrow(value="json" if value_format == "json" else "schema").to_pylist()[-1]
+    last = cluster.topic("out").to_pyarrow(value_format="json" if value_format == "json" else "schema").to_pylist()[-1]
     assert (last["tags"], last["user"], last["remark"]) == (["a"], "a", "a")
 
 

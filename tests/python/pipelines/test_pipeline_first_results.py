@@ -31,7 +31,7 @@ def run_each(cluster: sl.Cluster, query: Any, cells: list[Any], **options: Any) 
 
 
 def decoded(cluster: sl.Cluster) -> Any:
-    return cluster.topic("out").to_pyarrow(value="schema")["y"].to_pylist()
+    return cluster.topic("out").to_pyarrow(value_format="schema")["y"].to_pylist()
 
 
 def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -> None:
@@ -135,7 +135,7 @@ def test_a_frame_gets_placeholders_too(cluster: sl.Cluster, frame: Any) -> None:
     with cluster.producer() as producer:
         for row in rows * 2:
             producer.send_table("out", frame([row]), value_format="protobuf")
-    assert cluster.topic("out").to_pyarrow(value="schema", columns=["value"]).to_pylist() == rows * 2
+    assert cluster.topic("out").to_pyarrow(value_format="schema", columns=["value"]).to_pylist() == rows * 2
 
 
 @pytest.mark.parametrize(("name", "cell"), [("y", 1), ("a b", 1), ("a b", None)])

@@ -221,7 +221,7 @@ def test_a_column_without_values_takes_any_function_and_then_its_type(cluster: s
         for row in ({"ts": ts, "n": n, "note": None} for ts, n in rows):
             put(cluster, row if value == "json" else {"op": "c", "after": row, "source": {"ts_ms": 1}})
         made.run(until="latest")
-    assert cluster.topic("out").to_pyarrow(value="schema")["n"].to_pylist() == [None, 101]
+    assert cluster.topic("out").to_pyarrow(value_format="schema")["n"].to_pylist() == [None, 101]
 
 
 def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster) -> None:

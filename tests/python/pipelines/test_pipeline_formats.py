@@ -73,5 +73,20 @@ def test_each_signature_shows_the_options_for_reading(cluster: sl.Cluster) -> No
         parameters = inspect.signature(function).parameters.keys()
         assert ReadOptions.__annotations__.keys() <= parameters
         assert parameters.isdisjoint({"value", "isolation"})
-    older: dict[str, Any] = {"key": "utf8", "value": "json"}
-    assert sl.rows("t", **older) == sl.rows("t", key_format="text", value_format="json")
+
+
+def test_the_older_keywords_keep_working(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("older", {"n": 1}, key="a").result()
+    topic = cluster.topic("older")
+    formats: dict[str, Any] = {"key": "utf8", "value": "json"}
+    options: dict[str, Any] = {**formats, "isolation": "read_committed", "columns": ["key", "n"]}
+    expected = [{"key": "a", "n": 1}]
+    assert topic.scan(**options).to_pyarrow().to_pylist() == expected
+    assert topic.to_pyarrow(**options).to_pylist() == expected
+    assert topic.latest(**options).to_pyarrow().to_pylist() == expected
+    with topic.stream("earliest", **options) as stream:
+        assert next(stream).to_pylist() == expected
+    assert sl.rows("t", **formats) == sl.rows("t", key_format="text", value_format="json")
+    value: dict[str, Any] = {"value": "json"}
+    assert sl.table("t", **value) == sl.table("t", value_format="json")

@@ -133,7 +133,7 @@ def test_the_objects_of_a_result_are_written_as_by_send_table(cluster: sl.Cluste
     made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form)
     assert [len(made.preview(frame=it)) for it in ("pandas", "polars")] == [len(cells)] * 2
     made.run(until="end")
-    own, direct = (cluster.topic(it).to_pyarrow(value="schema")["x"].to_pylist() for it in ("out", "direct"))
+    own, direct = (cluster.topic(it).to_pyarrow(value_format="schema")["x"].to_pylist() for it in ("out", "direct"))
     assert own == direct
 
 
@@ -158,7 +158,7 @@ def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any,
             producer.send("in", {"id": number})
         pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column).run(until="end")
     if column == "id":
-        assert cluster.topic("out").to_pyarrow(key="int64")["key"].to_pylist() == [7, 7]
+        assert cluster.topic("out").to_pyarrow(key_format="int64")["key"].to_pylist() == [7, 7]
     assert any("whole floats" in str(it.message) for it in recwarn) == (column != "id")
 
 
@@ -174,7 +174,7 @@ def test_the_sum_of_no_decimals_is_a_decimal(cluster: sl.Cluster, first: list[An
             producer.send_table("in", pa.table({"x": pa.array(cells, pa.decimal128(9, 2))}), value_format="avro")
         made.run(until="end")
     sums = [cell or 0 for cells in steps for cell in cells]
-    assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == made.preview().x.tolist() == sums
+    assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == made.preview().x.tolist() == sums
 
 
 @pytest.mark.parametrize(
@@ -222,7 +222,7 @@ def test_a_part_without_values_has_a_protobuf_field_and_takes_any_type(
         with cluster.producer() as producer:
             producer.send("in", {"n": 1, "x": cells[-1]})
         made.run(until="end")
-        assert cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist() == cells
+        assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == cells
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
@@ -237,7 +237,7 @@ def test_a_fraction_of_any_type_promotes_integers(cluster: sl.Cluster, form: str
         with cluster.producer() as producer:
             producer.send("in", {"n": n})
         pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form).run(until="end")
-    found = cluster.topic("out").to_pyarrow(value="schema")["x"].to_pylist()
+    found = cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist()
     assert [Decimal(str(it)) for it in found] == [cell for cells in steps for cell in cells]
 
 

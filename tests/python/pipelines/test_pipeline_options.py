@@ -117,7 +117,7 @@ def test_an_input_has_the_same_columns_everywhere(cluster: sl.Cluster, options: 
 def test_a_field_named_error_keeps_its_name_in_avro(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send_table("in", pa.table({"error": ["full"], "__op": ["c"]}), value_format="avro")
-    inputs = {"events": sl.rows("in", value="schema", errors="reject")}
+    inputs = {"events": sl.rows("in", value_format="schema", errors="reject")}
     pipeline(cluster, fields, inputs=inputs, window=None).run(until="latest")
     assert values(cluster) == [{"error": "full", "__op": "c"}]
 

@@ -100,7 +100,7 @@ def test_a_sum_of_integers_is_written_as_protobuf(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2, 1_000])
     inputs = {"events": sl.rows("in", time="ts", schema=TIMES)}
     pipeline(cluster, "SELECT sum(ts) AS total FROM events", inputs=inputs, value_format="protobuf").run(until="latest")
-    assert cluster.topic("out").to_pyarrow(value="schema")["total"].to_pylist() == [3]
+    assert cluster.topic("out").to_pyarrow(value_format="schema")["total"].to_pylist() == [3]
 
 
 def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
@@ -319,4 +319,4 @@ def test_a_first_run_waits_until_its_new_topic_is_known(cluster: sl.Cluster, api
         fault = cluster.brokers[0].fail_requests(api, error="UNKNOWN_TOPIC_OR_PARTITION", topic=topic, times=4)
         copy.run(until="latest")
         assert fault.remaining == 0
-    assert cluster.topic("out").to_pyarrow(value="json")["n"].to_pylist() == [1]
+    assert cluster.topic("out").to_pyarrow(value_format="json")["n"].to_pylist() == [1]

@@ -67,7 +67,7 @@ def test_a_late_value_does_not_become_null_in_silence(
 def test_a_table_is_not_much_larger_than_its_records(topic: sl.Topic, producer: sl.Producer, make: Any) -> None:
     rows = [{"a": make(number)} for number in range(6_000)]
     producer.send_table(topic.name, rows)
-    table = topic.to_pyarrow(value="json", columns=["a"])
+    table = topic.to_pyarrow(value_format="json", columns=["a"])
     assert table.nbytes < 32 * len(json.dumps(rows))
     cell = table["a"][0].as_py()
     assert (json.loads(cell) if isinstance(cell, str) else [*map(json.loads, cell)]) == make(0)
@@ -80,7 +80,7 @@ def test_each_row_is_written_or_logged(
     rows = [{"v": "x" * (2_000_000 if row == 3 else row), "p": 7 if row % 4 == 1 else 0} for row in range(10)]
     sent = producer.send_table(topic.name, holder(rows), partition="p")
     producer.flush()
-    written = topic.to_pyarrow(value="json")["v"].to_pylist()
+    written = topic.to_pyarrow(value_format="json")["v"].to_pylist()
     assert written == [row["v"] for at, row in enumerate(rows) if at not in dict(sent.failed)]
     [logged] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
     assert f"{len(rows) - len(written)} records were not written" in logged
@@ -129,7 +129,7 @@ def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], pr
     scan = topic.scan(value_format="json", columns=["value"])
     assert scan.columns == ["a"]
     producer.send_table(copy, scan)
-    assert copy.to_pyarrow(value="json", columns=["value"]) == scan.to_pyarrow()
+    assert copy.to_pyarrow(value_format="json", columns=["value"]) == scan.to_pyarrow()
 
 
 @pytest.mark.parametrize("cells", [(5, "n/a"), ([1], [{}]), ({"b": True}, {"b": 1}), (1, 2**70)], ids=str)
@@ -231,7 +231,7 @@ def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: 
 
 def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"own": [1.5], "model": {"layers": [[1.5]]}}).result()
-    frame = topic.to_pandas(value="json")
+    frame = topic.to_pandas(value_format="json")
     frame["own"][0][0] = frame["model"][0]["layers"][0][0] = 3
     assert frame["own"][0].tolist() == frame["model"][0]["layers"][0].tolist() == [3]
 
@@ -302,5 +302,5 @@ def test_a_time_that_python_lacks_is_text_in_pandas(topic: sl.Topic, put: Callab
     put({"day": 146_097 * 100, "times": ["00:00:00.000000001"], "fine": 0})
     schema = pa.schema({"day": pa.date32(), "times": pa.list_(pa.time64("ns")), "fine": pa.date32()})
     with pytest.warns(UserWarning, match="its dates and times as text"):
-        [row] = topic.to_pandas(value="json", schema=schema).to_dict("records")
+        [row] = topic.to_pandas(value_format="json", schema=schema).to_dict("records")
     assert (row["day"], [*row["times"]], row["fine"]) == ("41970-01-01", ["00:00:00.000000001"], dt.date(1970, 1, 1))

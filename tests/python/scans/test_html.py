@@ -207,7 +207,7 @@ def test_topics_and_scans_show_rows_and_types(twenty: sl.Topic) -> None:
         assert "<td>int64</td><td>string</td>" in html
         assert html.count("<td>&lt;IAH&gt;</td>") == 5
     assert repr(scan.head(1)) == "n      to\nint64  string\n0      <IAH>"
-    assert len(twenty.to_pandas()) == twenty.to_polars(value="json").height == 20
+    assert len(twenty.to_pandas()) == twenty.to_polars(value_format="json").height == 20
 
 
 def test_a_cluster_names_its_registry_and_catalog() -> None:

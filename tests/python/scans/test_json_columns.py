@@ -283,7 +283,7 @@ def test_a_field_called_value_can_be_named(topic: sl.Topic, put: Callable[..., N
     with topic.stream(value_format="json", columns=list(row), max_wait=0) as stream:
         put({**row, "timestamp": 1})
         assert stream.poll(60).to_pylist() == [row]
-    assert topic.to_pyarrow(value="json", columns=list(row)).to_pylist() == [row]
+    assert topic.to_pyarrow(value_format="json", columns=list(row)).to_pylist() == [row]
     assert topic.scan(value_format="json", columns=["value"]).columns == ["sensor", "value", "timestamp"]
     every = topic.scan(value_format="json").columns
     assert topic.scan(value_format="json", columns=every).columns == every

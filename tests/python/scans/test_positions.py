@@ -152,9 +152,9 @@ def test_only_seconds_have_a_fraction(topic: sl.Topic, text: str) -> None:
 
 
 def test_head_and_tail_have_the_first_and_the_newest_rows(twenty: sl.Topic) -> None:
-    assert twenty.head(3, value="json").to_polars()["n"].to_list() == [0, 2, 4]
+    assert twenty.head(3, value_format="json").to_polars()["n"].to_list() == [0, 2, 4]
     for rows in (0, 1, 3, 13, 99):
-        assert sorted(twenty.tail(rows, value="json").to_polars()["n"]) == list(range(max(20 - rows, 0), 20))
+        assert sorted(twenty.tail(rows, value_format="json").to_polars()["n"]) == list(range(max(20 - rows, 0), 20))
     assert twenty.scan(value_format="json", limit=7).tail(2).to_polars()["n"].to_list() == [10, 12]
     with pytest.raises(ValueError, match="rows is -1"):
         twenty.head(-1)

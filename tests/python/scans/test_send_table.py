@@ -112,7 +112,7 @@ def test_each_library_s_table_becomes_the_same_records(
 ) -> None:
     sent = producer.send_table(topic.name, make(), key="carrier")
     assert sent == SentTable(4, {0: SentPartition(4, 0, 3)}, [])
-    rows = read(topic, key="utf8", value="utf8")
+    rows = read(topic, key_format="text", value_format="text")
     assert [row["key"] for row in rows] == FLIGHTS["carrier"]
     assert [json.loads(row["value"]) for row in rows] == OBJECTS
 
@@ -166,7 +166,7 @@ def test_key_and_value_may_be_objects_of_some_columns(producer: sl.Producer, top
         }
     )
     producer.send_table(topic.name, table, key=["b", "a"], value=["deep", "at"], timestamp="at")
-    [row] = read(topic, key="utf8", value="utf8")
+    [row] = read(topic, key_format="text", value_format="text")
     assert row["key"] == '{"b":1,"a":"x"}'
     assert row["value"] == '{"deep":{"list":[1,null],"word":"w"},"at":"2013-01-01T10:00:00Z"}'
     assert row["timestamp"] == moment
@@ -181,7 +181,9 @@ def test_rows_go_to_the_given_partitions(producer: sl.Producer, new_topic: Calla
     )
     sent = producer.send_table(topic.name, table, key="key", value="v", partition="p")
     by_key = producer.send(topic.name, b"", key="b").result(60).partition
-    expected = {row["key"]: row["partition"] for row in read(topic, key="utf8", value="utf8") if row["value"]}
+    expected = {
+        row["key"]: row["partition"] for row in read(topic, key_format="text", value_format="text") if row["value"]
+    }
     assert expected == {"a": 3, "b": by_key, "c": 1, "d": 3}
     assert sum(part.rows for part in sent.partitions.values()) == sent.rows == 4
     result = producer.send_table(topic.name, table, value="v", partition=2)
@@ -237,7 +239,7 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
         broker.record_requests()
         with cluster.producer(buffer_memory=2 << 20, linger_ms=10_000, **of_producer) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
-        assert topic.to_pyarrow(value="utf8")["value"].to_pylist() == values
+        assert topic.to_pyarrow(value_format="text")["value"].to_pylist() == values
         batches = [request for request in broker.requests() if request.api == "Produce"]
     assert not any(batch.error for batch in batches)
     assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= largest
@@ -293,7 +295,7 @@ def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topi
     assert topic.record_count == 0
     nested = {"a": [{"a\0b": 1}]}
     producer.send_table(topic.name, [nested])
-    assert [json.loads(value) for value in topic.to_pyarrow(value="utf8")["value"].to_pylist()] == [nested]
+    assert [json.loads(value) for value in topic.to_pyarrow(value_format="text")["value"].to_pylist()] == [nested]
     assert producer.send_table(topic.name, [{"a\0b": 1, "v": "x"}], value="v").rows == 1
 
 

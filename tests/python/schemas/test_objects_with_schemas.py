@@ -266,7 +266,7 @@ def test_a_scan_fits_the_schema_of_the_columns_that_it_shows(topic: Subject) -> 
 def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> None:
     topic.send_json({"a": 5}, {"a": "n/a"})
     with pytest.warns(UserWarning, match='"a" has values of several types as text'):
-        sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value="json", columns=["value"]))
+        sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value_format="json", columns=["value"]))
 
 
 def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:

@@ -176,7 +176,7 @@ def test_the_clients_of_a_cluster_find_its_registry_without_the_first_broker() -
         producer.send_table("orders", [{"id": 1}], value_format="avro")
         cluster.brokers[0].stop()
         producer.send_table("orders", [{"id": 2, "new": True}], value_format="avro")
-        assert topic.to_polars(value="schema")["new"].to_list() == [None, True]
+        assert topic.to_polars(value_format="schema")["new"].to_list() == [None, True]
 
 
 def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Pat
         with sl.connect(found[1], schema_registry=url) as client, client.producer() as producer:
             table = pa.table({"id": [1], "note": ["late"]})
             assert producer.send_table("orders", table, value_format="avro").rows == 1
-        scan = [BINARY, "scan", "orders", "-b", found[1], "--value", "schema", "--columns", "id,note"]
+        scan = [BINARY, "scan", "orders", "-b", found[1], "--value-format", "schema", "--columns", "id,note"]
         scan += ["--schema-registry", url, "--format", "json"]
         told = subprocess.run(scan, capture_output=True, text=True, timeout=60, check=True).stdout
         broker.send_signal(signal.SIGTERM)

@@ -193,4 +193,4 @@ def test_text_among_other_objects_gets_no_quotes(kind: Any) -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         for table in [*tables, [{"x": 1}, {"x": "a"}]]:
             producer.send_table("t", table, value_format=kind)
-        assert cluster.topic("t").to_polars(value="schema")["x"].to_list() == ["1", "a"] * 3
+        assert cluster.topic("t").to_polars(value_format="schema")["x"].to_list() == ["1", "a"] * 3
