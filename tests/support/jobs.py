@@ -16,6 +16,12 @@ import pytest
 import strandline as sl
 from support.lakes import delta_rows
 
+# The events that stop a job whose offsets are stored outside of its cluster.
+_STOPS_OUTSIDE = {
+    "topic_created_again": "deleted and created again",
+    "old_site_returns": "after a failover that this cluster does not know",
+}
+
 
 class Kind(ABC):
     """A kind of job, with what it needs outside of its cluster."""
@@ -89,6 +95,7 @@ class View(Kind):
 
 class ParquetExport(Kind):
     expression = """client.export("job", "in", folder, schema={"n": pa.int64()}, every="20ms")"""
+    stops = _STOPS_OUTSIDE
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         files = list((self.folder / "lake").glob("*.parquet"))
@@ -97,6 +104,7 @@ class ParquetExport(Kind):
 
 class DeltaExport(Kind):
     expression = """client.export("job", "in", folder, format="delta", schema={"n": pa.int64()}, every="20ms")"""
+    stops = _STOPS_OUTSIDE
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         if not list((self.folder / "lake").glob("_delta_log/*.json")):
@@ -127,6 +135,7 @@ class Mirror(Kind):
 
 class Sink(Kind):
     expression = """client.sink("job", "in", url, table="numbers")"""
+    stops = _STOPS_OUTSIDE
     needs_postgres = True
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
@@ -141,7 +150,7 @@ class Sink(Kind):
 
 class Capture(Kind):
     expression = """client.capture(name, url, tables=["numbers"])"""
-    stops: ClassVar[dict[str, str]] = {}
+    stops: ClassVar[dict[str, str]] = {"old_site_returns": "is ahead of its state"}
     needs_postgres = True
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:

@@ -1,7 +1,8 @@
 """Writes a step to a Delta table, in one commit with its offsets.
 
 The offset of each partition is the version of the application transaction `strandline/NAME/ORIGIN/PARTITION`, where
-ORIGIN is the first id of the topic. So the table itself says where the export continues.
+ORIGIN is the first id of the topic. So the table itself says where the export continues. The version of
+`strandline/NAME/ORIGIN/failovers` is the number of failovers that the topic had when those offsets were written.
 
 Crash: a commit has its rows and its offsets, or does not exist. Each commit goes through the handle that has read the
 offsets, and then fails if another process has committed these transactions meanwhile. A write by path does not check.
@@ -21,6 +22,7 @@ from strandline._exports import columns
 from strandline._exports.files import files_of
 from strandline._exports.specs import DELETED, OWN, PARTITION, TIMESTAMP, from_saved
 from strandline._exports.target import Overtaken, Target, visible
+from strandline._jobs.origins import Lineage
 from strandline._scans.last_rows import last_of_each_key
 from strandline._scans.selection import runs
 from strandline._strandline import _json_rows
@@ -29,11 +31,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from strandline._exports.specs import ExportSpec, ExportState
-    from strandline._jobs.origins import Lineage
 
 # The version of a transaction whose rows were cleared.
 _NO_OFFSET = -1
+_FAILOVERS = "failovers"
 _MARKER = "__strandline_deleted"
+_NO_TOPIC = Lineage(("",))
 _WIDER = {pa.uint8(): pa.int16(), pa.uint16(): pa.int32(), pa.uint32(): pa.int64(), pa.uint64(): pa.decimal128(20, 0)}
 
 
@@ -91,7 +94,7 @@ class DeltaTarget(Target):
         # This refuses a store without keys, as for Parquet files.
         files_of(spec)
         self._table: deltalake.DeltaTable | None = None
-        self._origin = ""
+        self._lineage = _NO_TOPIC
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -114,8 +117,13 @@ class DeltaTarget(Target):
         """Open the table, if it exists."""
         self._open()
 
-    def _application(self, partition: int) -> str:
-        return f"strandline/{self.spec.name}/{self._origin}/{partition}"
+    def _application(self, suffix: int | str) -> str:
+        return f"strandline/{self.spec.name}/{self._lineage.ids[0]}/{suffix}"
+
+    def _saved_failovers(self) -> int:
+        """Return how many failovers the topic had at the table's last commit; without one, as many as it has now."""
+        version = None if self._table is None else self._table.transaction_version(self._application(_FAILOVERS))
+        return len(self._lineage.failovers) if version is None else version
 
     def _written(self, table: deltalake.DeltaTable | None, partitions: list[int]) -> dict[int, int]:
         """Return the offsets that a table has."""
@@ -128,18 +136,24 @@ class DeltaTarget(Target):
 
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
         """Return the offsets that the table has, and for other partitions the start."""
-        self._origin = lineage.ids[0]
+        self._lineage = lineage
         self._table = self._open()
-        return from_saved(state["first"]) | self._written(self._table, partitions)
+        positions = from_saved(state["first"])
+        # The site that was left may have created the table after this one had saved its state.
+        written_id = lineage.id_after(self._saved_failovers())
+        for partition, offset in self._written(self._table, partitions).items():
+            positions[partition] = lineage.rewound(written_id, partition, offset)
+        return positions
 
     def resume(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
         """Return the offsets that the table has. After a failover they are set back in the table first."""
         saved = self.positions(state, lineage, partitions)
+        lineage.check_failovers(self.spec.job, self.spec.target, self._saved_failovers())
         state["unfinished"] = None
         if self._table is not None and (known := self._table.metadata().partition_columns) != self.spec.folder_names:
             raise ValueError(f"table {self.spec.target} is partitioned by {known}: give partition_by the same columns")
         positions = {at: lineage.rewound(state["id"], at, offset) for at, offset in saved.items()}
-        if positions != saved:
+        if positions != saved or self._saved_failovers() < len(lineage.failovers):
             self.write(None, state, positions)
         return positions
 
@@ -186,6 +200,7 @@ class DeltaTarget(Target):
 
     def _with_offsets(self, offsets: dict[int, int]) -> deltalake.CommitProperties:
         transactions = [deltalake.Transaction(self._application(at), offset) for at, offset in offsets.items()]
+        transactions.append(deltalake.Transaction(self._application(_FAILOVERS), len(self._lineage.failovers)))
         return deltalake.CommitProperties(app_transactions=transactions)
 
     def _append(self, table: deltalake.DeltaTable, rows: pa.Table, ends: dict[int, int]) -> None:
@@ -214,7 +229,7 @@ class DeltaTarget(Target):
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
         """Delete all rows of the table, and its offsets in the same commit."""
-        self._origin = "" if lineage is None else lineage.ids[0]
+        self._lineage = lineage or _NO_TOPIC
         self._table = self._open()
         if self._table is not None:
             properties = self._with_offsets(dict.fromkeys(partitions, _NO_OFFSET))

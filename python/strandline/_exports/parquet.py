@@ -1,6 +1,8 @@
 """Writes a step as Parquet files: one for each of its folders, named `NAME-STEP.parquet` or `NAME-STEP-HASH.parquet`.
 
 The hash is that of the folder's path, because some file systems take two paths that differ only in case for one.
+After N failovers, the steps count from N * `STEPS_PER_FAILOVER`. So the names show the last failover, and a run that
+goes on at the site that was left never takes the name of a file of the new site.
 
 Crash: the state has the offsets of a step before its first file appears, and calls the step unfinished until its last
 one has. A start repeats an unfinished step. The same rows get the same names, so a repeat doubles nothing, and neither
@@ -18,7 +20,7 @@ from pyarrow import parquet
 
 from strandline._exports import columns, folders
 from strandline._exports.files import files_of
-from strandline._exports.specs import from_saved
+from strandline._exports.specs import STEPS_PER_FAILOVER, from_saved
 from strandline._exports.target import Target, visible
 
 if TYPE_CHECKING:
@@ -35,7 +37,7 @@ class ParquetTarget(Target):
         """Create it; sends no request."""
         super().__init__(spec, pause)
         self._files = files_of(spec)
-        self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10}})(?:-[0-9a-f]{{8}})?\.parquet")
+        self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10,}})(?:-[0-9a-f]{{8}})?\.parquet")
 
     def _steps_of_files(self) -> dict[str, int]:
         """Return the step of each file that has the name of the export."""
@@ -56,6 +58,7 @@ class ParquetTarget(Target):
         steps = self._steps_of_files()
         last_file = max(steps, key=steps.__getitem__, default="")
         last_step = steps.get(last_file, 0)
+        lineage.check_failovers(spec.job, spec.target, last_step // STEPS_PER_FAILOVER)
         if last_step > state["step"] and lineage.has_failed_over(state["id"]):
             # The other site has written these files after the state was copied. They stay.
             state["step"] = last_step

@@ -12,7 +12,7 @@ from strandline import errors
 from strandline._clock import monotonic
 from strandline._exports import columns
 from strandline._exports.reader import STEP_BYTES, Reader
-from strandline._exports.specs import FORMAT, from_saved, to_saved
+from strandline._exports.specs import FORMAT, STEPS_PER_FAILOVER, from_saved, to_saved
 from strandline._exports.target import Overtaken, visible
 from strandline._jobs import topics
 from strandline._jobs.display import newest_rows
@@ -273,7 +273,8 @@ class _Steps:
                 # A step that repeats a part of an earlier one must not set these offsets back.
                 self._state["offsets"][partition] = max(end, self._state["offsets"].get(partition, 0))
             self._state["unfinished"] = to_saved(dict.fromkeys(step.ends, 0) | self._positions)
-            self._state["step"] += 1
+            steps_of_earlier_sites = len(self._lineage.failovers) * STEPS_PER_FAILOVER
+            self._state["step"] = max(self._state["step"], steps_of_earlier_sites) + 1
             self._commit()
             self._runner.count(rejected=rejected)
             if all((self._positions | step.ends).get(at, 0) >= end for at, end in ends.items()):

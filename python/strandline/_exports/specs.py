@@ -11,6 +11,8 @@ from strandline._jobs.log import State, StateFormat
 # The columns that the reader adds to each row. Fields may begin with underscores, so the prefix is a control code.
 OWN = "\x1f"
 PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
+# After N failovers of its topic, the steps of an export count from N times this number.
+STEPS_PER_FAILOVER = 10**10
 
 
 @dataclass(frozen=True)

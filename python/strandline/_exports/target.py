@@ -34,7 +34,7 @@ class Target(ABC):
 
     @abstractmethod
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
-        """Return the offsets before which the target has all rows, as they were saved. This changes nothing."""
+        """Return the offsets before which the target has all rows. This changes nothing."""
 
     @abstractmethod
     def resume(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:

@@ -4,7 +4,11 @@
 the ids of the earlier topics in the config `mirror.origin`. The first of them is the origin. `mirror.failovers` has the
 end offsets that the copy had at each failover: beyond them, the copy and its source have different records.
 
-A job saves `Lineage.saved_id` with its positions. That is `ORIGIN/ID` for a copy, and the plain id for any other topic.
+A job saves `Lineage.saved_id` with its positions. That is `ORIGIN/ID` for a copy, `ORIGIN/FAILOVERS/ID` if the copy has
+a number of failovers in its history, and the plain id for any other topic.
+
+**A destination outside of the cluster remembers the number of failovers, and a job whose topic has fewer stops.**
+Such a job runs on a site that was left, whose offsets have other records.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from strandline._jobs.topics import configs_of
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from strandline._jobs.identity import JobId
     from strandline.scan import Scan
 
 
@@ -55,6 +60,8 @@ class Lineage:
     @property
     def saved_id(self) -> str:
         """What a job saves with its positions in this topic."""
+        if self.failovers:
+            return f"{self.ids[0]}/{len(self.failovers)}/{self.own_id}"
         return self.own_id if len(self.ids) == 1 else f"{self.ids[0]}/{self.own_id}"
 
     def is_own(self, saved_id: str | None) -> bool:
@@ -64,6 +71,18 @@ class Lineage:
     def continues(self, saved_id: str | None) -> bool:
         """Return whether positions that were saved with this id belong to the topic. `None` fits any topic."""
         return saved_id is None or saved_id.partition("/")[0] in self.ids
+
+    def check_failovers(self, job: JobId, destination: str, saved_failovers: int) -> None:
+        """Stop a job whose destination was last written after more failovers than this topic has had."""
+        if saved_failovers > len(self.failovers):
+            problem = f"{destination} was last written after a failover that this cluster does not know"
+            advice = "run it only on the cluster that has taken over"
+            raise job.error(f"{job.title} cannot continue, because {problem}: {advice}")
+
+    def id_after(self, failovers: int) -> str:
+        """Return the id of the last topic in this lineage that has had only this number of failovers."""
+        left_ids = list(self.failovers)
+        return left_ids[failovers] if failovers < len(left_ids) else self.own_id
 
     def _failovers_since(self, saved_id: str | None) -> list[tuple[int, ...]]:
         if saved_id is None:
@@ -83,6 +102,12 @@ class Lineage:
             # A partition that the copy lacked at the failover has none of the source's records.
             position = min(position, ends[partition] if partition < len(ends) else 0)
         return position
+
+
+def failovers_in(saved_id: str | None) -> int:
+    """Return how many failovers a topic had when this id was saved."""
+    parts = _items(saved_id or "", "/")
+    return int(parts[1]) if len(parts) == 3 else 0
 
 
 def _items(text: str, separator: str) -> list[str]:

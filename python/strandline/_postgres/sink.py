@@ -20,7 +20,7 @@ from strandline import errors
 from strandline._clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.display import newest_rows
-from strandline._jobs.origins import Lineage, lineage_of, lineage_of_topic, topic_id
+from strandline._jobs.origins import Lineage, failovers_in, lineage_of, lineage_of_topic, topic_id
 from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
 from strandline._postgres import target as targets
 from strandline._postgres.cautions import cautions, check_permissions
@@ -169,6 +169,7 @@ class SinkRunner(DatabaseRunner):
             lineage = self._lineage = lineage_of_topic(self.client, topic)
             if not lineage.continues(saved_id):
                 raise self._needs_reset(f"topic {topic} was deleted and created again")
+            lineage.check_failovers(self.job, f"table {self.spec.table}", failovers_in(saved_id))
             if lineage.has_failed_over(saved_id):
                 self.warn_of_failover(topic)
             self._offsets = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}

@@ -7,7 +7,7 @@ import subprocess
 import warnings
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -188,6 +188,32 @@ def test_failover(site: Site) -> None:
     counts = Counter(site.delivered())
     assert [counts[number] for number in [*range(10), *range(15, 25)]] == [1] * 20
     assert max(counts.values()) == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*continues after a failover")
+def test_old_site_returns(site: Site) -> None:
+    if isinstance(site.kind, jobs.Mirror):
+        pytest.skip("a mirror has no job on the second site that the first one could disturb")
+    old = site.cluster
+    site.move_to(sl.Cluster())
+    site.cluster.mirror(old).run(until="latest")
+    if not isinstance(site.kind, jobs.Capture):
+        site.kind.feed(old, range(100, 120))
+    site.cluster.mirror(old).failover()
+    site.feed(10, 15)
+    site.catch_up()
+    with nullcontext() if site.stop is None else pytest.raises(sl.JobError, match=site.stop):
+        site.kind.job(old).run(until="latest")
+    site.stop = None
+    site.feed(15, 40)
+    site.check_next_run(40)
+    # The way back: the first site begins empty, and takes over by a promotion.
+    second = site.cluster
+    site.move_to(sl.Cluster())
+    site.cluster.mirror(second).run(until="latest")
+    site.cluster.mirror(second).promote()
+    site.feed(40, 45)
+    site.check_next_run(45)
 
 
 def test_topic_created_again(site: Site) -> None:

@@ -1,14 +1,17 @@
 """A job goes on with a topic of the same origin, and goes back to where a failover happened."""
 
 import re
+from contextlib import ExitStack
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
 
 import strandline as sl
 from strandline._jobs.origins import Lineage
-from support import ROOT
+from support import ROOT, jobs
 from support.pipelines import pipeline, run, send, written
+from support.waiting import until
 
 # The topic A was failed over to B, which was promoted to C, which was failed over to D.
 MOVED = Lineage.parse("D", {"mirror.origin": "A,B,C", "mirror.failovers": "A:10/20,C:50/60/5"})
@@ -66,6 +69,25 @@ def test_open_windows_lose_only_the_rows_that_a_failover_has_lost() -> None:
         send(new, [1500, 2100])
         with pytest.warns(UserWarning, match="continues after a failover of topic in"):
             assert run(new) == [100, 1100, 1200, 1500]
+
+
+@pytest.mark.filterwarnings("ignore:.*continues after a failover")
+@pytest.mark.parametrize("kind", [jobs.ParquetExport, jobs.DeltaExport])
+def test_an_export_loses_no_row_if_the_old_site_writes_first(
+    kind: type[jobs.Kind], request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    with sl.Cluster() as old, sl.Cluster() as new, ExitStack() as stack:
+        export = kind(request, tmp_path, stack)
+        export.feed(old, [])
+        export.job(old).run(until="latest")
+        new.mirror(old).run(until="latest")
+        new.mirror(old).failover()
+        with export.job(new).start() as running:
+            export.feed(old, range(100, 110))
+            export.job(old).run(until="latest")
+            export.feed(new, range(20))
+            until("the new site has written", lambda: running.status().read == 20)
+        assert sorted(export.delivered(new)) == [*range(20), *range(100, 110)]
 
 
 def test_a_chain_keeps_its_watermarks_over_two_moves() -> None:
