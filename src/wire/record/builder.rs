@@ -14,7 +14,9 @@ use super::batch::{
 use super::compression::{Codec, Compression};
 use super::error::BatchError;
 use super::records::Header;
-use super::varint::{MAX_VARINT, MAX_VARLONG, varint_len, varlong_len, write_varint, write_varlong};
+use super::varint::{
+    MAX_VARINT, MAX_VARLONG, read_varint, read_varlong, varint_len, varlong_len, write_varint, write_varlong,
+};
 
 /// The producer of a batch, and the batch's position in the producer's sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,6 +148,42 @@ impl BatchBuilder {
         }
         self.count += 1;
         index
+    }
+
+    /// Appends all records of another batch, unless this one would have more than `limit` bytes before compression. Returns
+    /// whether it has.
+    pub fn append_all(&mut self, other: &BatchBuilder, limit: usize) -> bool {
+        let len = self.buffer.len();
+        let may_fit = self.count > 0 && len + other.buffer.len() - HEADER_LEN <= limit;
+        if !may_fit || self.copy_records(other).is_none() || self.buffer.len() > limit {
+            self.buffer.truncate(len);
+            return false;
+        }
+        self.count += other.count;
+        self.max_timestamp = self.max_timestamp.max(other.max_timestamp);
+        true
+    }
+
+    /// Writes the records of another batch with their offsets and timestamps in this one.
+    fn copy_records(&mut self, other: &BatchBuilder) -> Option<()> {
+        let (bytes, mut at) = (other.buffer.as_slice(), HEADER_LEN);
+        for index in self.count..self.count.checked_add(other.count)? {
+            let length = usize::try_from(read_varint(bytes, &mut at)?).ok()?;
+            let end = at + length;
+            at += 1; // the attributes, 0
+            let timestamp = other.base_timestamp.wrapping_add(read_varlong(bytes, &mut at)?);
+            read_varint(bytes, &mut at)?;
+            let (delta, rest) = (timestamp.wrapping_sub(self.base_timestamp), bytes.get(at..end)?);
+            let mut head = [0; 2 * MAX_VARINT + MAX_VARLONG + 1];
+            let mut len = write_varint(&mut head, (1 + varlong_len(delta) + varint_len(index) + rest.len()) as i32);
+            len += 1;
+            len += write_varlong(&mut head[len..], delta);
+            len += write_varint(&mut head[len..], index);
+            self.buffer.extend_from_slice(&head[..len]);
+            self.buffer.extend_from_slice(rest);
+            at = end;
+        }
+        Some(())
     }
 
     /// Returns the maximum size of a record with these sizes, including its length fields.
@@ -289,5 +327,38 @@ pub(crate) fn push_varint(buffer: &mut Vec<u8>, value: i32) {
         let mut number = [0; MAX_VARINT];
         let len = write_varint(&mut number, value);
         buffer.extend_from_slice(&number[..len]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    type Given = (Timestamp, Option<Vec<u8>>, Option<Vec<u8>>);
+
+    fn builder(records: &[Given]) -> BatchBuilder {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for (timestamp, key, value) in records {
+            let headers = key.iter().map(|key| Header { key, value: value.as_deref() });
+            builder.append(*timestamp, key.as_deref(), value.as_deref(), headers);
+        }
+        builder
+    }
+
+    proptest! {
+        #[test]
+        fn joined_batches_have_the_bytes_of_one_batch_or_stay_as_they_were(
+            records in prop::collection::vec(any::<Given>(), 2..90), cut: usize, slack in 0..3_usize,
+        ) {
+            let (first, second) = records.split_at(1 + cut % (records.len() - 1));
+            let limit = builder(&records).uncompressed_size() + slack - 1;
+            let mut joined = builder(first);
+            let has_joined = joined.append_all(&builder(second), limit);
+            prop_assert!(!has_joined || slack > 0);
+            prop_assert!(has_joined || builder(first).append_all(&builder(second), usize::MAX));
+            prop_assert_eq!(joined.build().unwrap(), builder(if has_joined { &records } else { first }).build().unwrap());
+        }
     }
 }

@@ -13,6 +13,7 @@ use futures_util::future::{join, join_all};
 use strandline_admin::Admin;
 use strandline_admin::configs::Resource;
 use strandline_common::ids::NodeId;
+use strandline_network::Network;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::ClusterView;
 use tokio::task::JoinHandle;
@@ -23,6 +24,8 @@ use super::Producer;
 const MANY_BATCHES: usize = 64;
 /// Larger batches gain little.
 const LARGEST: usize = 256 << 10;
+/// The largest joined batch, which leaves room for its request within Kafka's default limits.
+const LARGEST_JOINED: usize = 1_000_000;
 /// The configs of a topic that limit a batch.
 const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 /// The configs of a broker that limit a request.
@@ -76,6 +79,18 @@ impl Drop for BatchSize {
         if let State::Asking(request) = &self.state {
             request.abort();
         }
+    }
+}
+
+/// Returns the size before compression up to which the batches of a topic may be joined; 0 if its limits cannot be read.
+pub(super) async fn largest_joined(network: Arc<Network>, config: ProducerConfig, topic: Arc<str>) -> usize {
+    let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
+    match limits(Admin::with_network(network, config.request_timeout), topic, brokers).await {
+        // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
+        Some(Limits { batch, request }) if request / 2 >= config.max_request_size => {
+            LARGEST_JOINED.min(batch.min(config.max_request_size) / 32 * 31)
+        }
+        _ => 0,
     }
 }
 

@@ -1,7 +1,8 @@
 //! The results of records: one state for a batch, and a handle for each record.
 //!
 //! A [`Delivery`] consists of the batch's state and the record's index in it; a record needs no allocation. A batch
-//! that was too large for the broker is split: its state then refers to the states of its parts.
+//! that was too large for the broker is split: its state then refers to the states of its parts. The state of a batch that
+//! was joined to an earlier one refers to the state of that one.
 
 use std::fmt;
 use std::future::Future;
@@ -102,6 +103,8 @@ enum BatchState {
     Done(Outcome),
     /// The index of each part's first record, and the part.
     Split(Vec<(u32, Arc<BatchDelivery>)>),
+    /// The batch that has its records, and the index of the first one there.
+    Joined(Arc<BatchDelivery>, u32),
 }
 
 impl BatchDelivery {
@@ -144,6 +147,7 @@ impl BatchDelivery {
             BatchState::Waiting { .. } => return false,
             BatchState::Done(_) => return true,
             BatchState::Split(parts) => parts.iter().map(|(_, part)| part.clone()).collect(),
+            BatchState::Joined(whole, _) => vec![whole.clone()],
         };
         parts.iter().all(|part| part.is_done())
     }
@@ -153,6 +157,7 @@ impl BatchDelivery {
     pub(crate) fn written(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
             BatchState::Done(Outcome::Written { base_offset, .. }) => Some(*base_offset),
+            BatchState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
             _ => None,
         }
     }
@@ -187,9 +192,15 @@ impl BatchDelivery {
         parts
     }
 
-    /// Changes the state, wakes waiting tasks, and runs the callbacks unless the batch was split.
+    /// Notes that its records are those of `whole` from the index `start` on.
+    pub(crate) fn join(&self, whole: &Arc<BatchDelivery>, start: u32) {
+        let callbacks = self.settle(BatchState::Joined(whole.clone(), start));
+        callbacks.into_iter().for_each(|callback| whole.on_done(callback));
+    }
+
+    /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
     fn settle(&self, settled: BatchState) -> Vec<Callback> {
-        let is_split = matches!(settled, BatchState::Split(_));
+        let is_done = matches!(settled, BatchState::Done(_));
         let mut state = self.state.lock();
         if !matches!(*state, BatchState::Waiting { .. }) {
             return Vec::new();
@@ -198,7 +209,7 @@ impl BatchDelivery {
         drop(state);
         let BatchState::Waiting { wakers, callbacks } = before else { return Vec::new() };
         wakers.into_iter().for_each(Waker::wake);
-        if is_split {
+        if !is_done {
             return callbacks;
         }
         callbacks.into_iter().for_each(|callback| callback());
@@ -212,6 +223,11 @@ impl BatchDelivery {
             BatchState::Done(_) => {
                 drop(state);
                 callback();
+            }
+            BatchState::Joined(whole, _) => {
+                let whole = whole.clone();
+                drop(state);
+                whole.on_done(callback);
             }
             BatchState::Split(parts) => {
                 let parts: Vec<_> = parts.iter().map(|(_, part)| part.clone()).collect();
@@ -290,6 +306,10 @@ impl Delivery {
                         let (start, part) = &parts[at];
                         index -= start;
                         part.clone()
+                    }
+                    BatchState::Joined(whole, start) => {
+                        index += *start;
+                        whole.clone()
                     }
                 }
             };

@@ -48,6 +48,8 @@ pub struct Outgoing {
 pub struct News {
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
+    /// The topics for which [`Machine::set_largest_batch`] is wanted.
+    pub wants_limits: Vec<Arc<str>>,
     /// Whether the cluster's metadata seems to be old.
     pub wants_metadata: bool,
 }
@@ -91,6 +93,11 @@ impl Machine {
     /// Lets batches outlive `delivery.timeout.ms` while a quota keeps the producer still, until `until`.
     pub(crate) fn set_muted_until(&mut self, until: Duration) {
         self.partitions.set_muted_until(until);
+    }
+
+    /// Sets the size up to which the batches of a topic may be joined.
+    pub fn set_largest_batch(&mut self, topic: &str, size: usize) {
+        self.partitions.set_largest_batch(topic, size);
     }
 
     /// Begins a turn: takes new batches, and fails those whose time is over. `cause` returns why a partition could not be
@@ -199,6 +206,8 @@ impl Machine {
         let results = self.partitions.take_results();
         self.news.troubles.extend(results.troubles);
         self.news.wants_metadata |= results.wants_metadata;
+        self.news.wants_limits.extend(results.wants_limits);
+        results.joined.iter().for_each(|batch| self.accumulator.release(batch, 0));
         for (whole, parts) in results.split {
             parts.iter().for_each(|part| self.accumulator.track(part));
             self.accumulator.release(&whole, 0);

@@ -86,6 +86,30 @@ impl PartitionQueue {
         inner.open.take_if(|open| hurry || now >= open.created + linger)
     }
 
+    /// Moves the records of the next full batches into `first`, as long as it stays within `size` bytes. Returns the states of
+    /// those batches, which refer to that of `first` then.
+    pub(crate) fn join(&self, first: &mut Waiting, size: usize) -> Vec<Arc<BatchDelivery>> {
+        let mut joined = Vec::new();
+        loop {
+            // The records are copied without the lock. Only the sender removes batches.
+            let Some(next) = self.inner.lock().full.pop_front() else { return joined };
+            let start = first.builder.record_count().unsigned_abs();
+            if !first.builder.append_all(&next.builder, size) {
+                self.inner.lock().full.push_front(next);
+                return joined;
+            }
+            first.reserved += next.reserved;
+            first.delivery.set_records(first.builder.record_count().unsigned_abs());
+            next.delivery.join(&first.delivery, start);
+            joined.push(next.delivery);
+        }
+    }
+
+    /// Returns whether several full batches wait.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.inner.lock().full.len() > 1
+    }
+
     /// Returns when [`PartitionQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
     /// list.
     pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {

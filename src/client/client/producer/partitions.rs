@@ -23,6 +23,7 @@
 //!     Batches that are already numbered are still repeated.
 
 mod answers;
+mod joining;
 pub(crate) mod partition;
 
 use std::collections::BTreeMap;
@@ -51,6 +52,8 @@ pub struct Sent {
     slot: usize,
     /// The id of its topic; [`Uuid::ZERO`] if it has none, with brokers before Kafka 2.8.
     topic_id: Uuid,
+    /// When it was sent.
+    at: Duration,
     pub(crate) ready: Ready,
 }
 
@@ -70,6 +73,10 @@ pub(crate) struct Results {
     pub(crate) done: Vec<Done>,
     /// Batches that were too large, and their parts.
     pub(crate) split: Vec<(Arc<BatchDelivery>, Vec<Arc<BatchDelivery>>)>,
+    /// Batches whose records were moved into an earlier one, with their memory.
+    pub(crate) joined: Vec<Arc<BatchDelivery>>,
+    /// The topics for which [`Partitions::set_largest_batch`] is wanted.
+    pub(crate) wants_limits: Vec<Arc<str>>,
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
     /// Whether the cluster's metadata seems to be old.
@@ -293,12 +300,14 @@ impl Partitions {
                 idempotent: self.config.idempotent,
                 identity: self.identity,
             };
-            match self.all[slot].next(&moment) {
+            let next = self.all[slot].next(&moment);
+            self.results.joined.append(&mut self.all[slot].joined);
+            match next {
                 Next::Batch(ready) => {
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += ready.bytes.len();
                     let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);
-                    sent.push(Sent { slot, topic_id, ready });
+                    sent.push(Sent { slot, topic_id, at: turn.now, ready });
                 }
                 Next::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
                 Next::NeedsIdentity => self.identifying.is_needed = true,
@@ -309,6 +318,12 @@ impl Partitions {
             }
         }
         requests.into_iter().map(|(node, (_, sent))| (node, sent)).collect()
+    }
+
+    /// Sets the size up to which the batches of a topic may be joined.
+    pub(crate) fn set_largest_batch(&mut self, topic: &str, size: usize) {
+        let partitions = self.all.iter_mut().filter(|partition| *partition.queue.topic == *topic);
+        partitions.for_each(|partition| partition.joining.set_limit(size));
     }
 
     fn note_leaderless(&mut self, slot: usize, view: &ClusterView) {
@@ -353,7 +368,7 @@ impl Partitions {
     /// Returns the message for batches of one broker, and the highest version in which it can be sent.
     pub(crate) fn message(&self, sent: &[Sent]) -> (ProduceRequest, i16) {
         let (mut topics, mut most) = (Vec::<TopicProduceData>::new(), i16::MAX);
-        for Sent { slot, topic_id, ready } in sent {
+        for Sent { slot, topic_id, ready, .. } in sent {
             let queue = &self.all[*slot].queue;
             let data = PartitionProduceData {
                 index: queue.partition,

@@ -21,6 +21,7 @@ use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::Accumulator;
+use super::batch_size;
 use super::machine::{Machine, Outgoing};
 use super::partitions::Sent;
 use super::transaction::Response;
@@ -41,6 +42,8 @@ enum Event {
     },
     Refreshed(Result<Arc<ClusterView>>),
     Identified(Result<InitProducerIdResponse>),
+    /// The size up to which the batches of a topic may be joined.
+    Limited(Arc<str>, usize),
     /// The answer to a request of the transaction.
     Coordinated(Result<Response>),
 }
@@ -221,6 +224,7 @@ impl Sender {
                 self.refreshing.not_before = now + self.config.retry.after(self.refreshing.failures.max(1));
             }
             Event::Identified(answer) => self.machine.identified(now, answer),
+            Event::Limited(topic, size) => self.machine.set_largest_batch(&topic, size),
             Event::Coordinated(answer) => self.machine.transaction_answered(now, answer),
         }
     }
@@ -269,6 +273,10 @@ impl Sender {
     fn note_news(&mut self) {
         let news = self.machine.take_news();
         self.refreshing.is_needed |= news.wants_metadata;
+        for topic in news.wants_limits {
+            let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());
+            self.tasks.push(Box::pin(async move { Event::Limited(topic, size.await) }));
+        }
         for (name, trouble) in news.troubles {
             match trouble {
                 Some(error) => self.network.note_trouble(&name, &error),

@@ -28,10 +28,13 @@ type Culprits = Arc<[(u32, ClientError)]>;
 impl Partitions {
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
-        for Sent { slot, ready, .. } in &sent {
+        for Sent { slot, at, ready, .. } in &sent {
             self.all[*slot].landed(ready);
+            if let Ok(response) = &answer {
+                self.note_pace(*slot, now.saturating_sub(*at), response.throttle_time_ms > 0);
+            }
         }
-        for Sent { slot, topic_id, ready } in sent {
+        for Sent { slot, topic_id, ready, .. } in sent {
             let response = match &answer {
                 Ok(_) if self.config.acks == 0 => {
                     self.written(slot, ready, None, None);
@@ -58,6 +61,20 @@ impl Partitions {
                     self.unwritten(now, slot, ready, error, Arc::new([]));
                 }
             }
+        }
+    }
+
+    /// Decides by the time of an answer whether the next batches are joined.
+    fn note_pace(&mut self, slot: usize, took: Duration, is_throttled: bool) {
+        if !self.config.may_grow || self.config.acks == 0 {
+            return;
+        }
+        let partition = &mut self.all[slot];
+        partition.joining.answered(took, is_throttled);
+        if partition.joining.lacks_limit() && partition.queue.has_backlog() {
+            let topic = partition.queue.topic.clone();
+            self.set_largest_batch(&topic, 0);
+            self.results.wants_limits.push(topic);
         }
     }
 

@@ -35,6 +35,7 @@ use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
 
+use super::joining::Joining;
 use crate::ClientError;
 use crate::producer::delivery::BatchDelivery;
 use crate::producer::partition_queue::{PartitionQueue, Waiting};
@@ -88,6 +89,9 @@ pub(crate) struct Partition {
     pub(super) not_before: Duration,
     /// Why its last batch was not written.
     pub(super) trouble: Option<ClientError>,
+    pub(super) joining: Joining,
+    /// The batches that were joined to others since they were last taken from here.
+    pub(super) joined: Vec<Arc<BatchDelivery>>,
     /// Batches to repeat, in order.
     again: VecDeque<Ready>,
     /// Batches that are out of sequence, in order. All others are newer.
@@ -142,6 +146,8 @@ impl Partition {
             active: false,
             not_before: Duration::ZERO,
             trouble: None,
+            joining: Joining::default(),
+            joined: Vec::new(),
             again: VecDeque::new(),
             refused: Vec::new(),
             in_flight: BTreeSet::new(),
@@ -222,9 +228,12 @@ impl Partition {
                 Some(_) => {}
             }
         }
-        let Some(waiting) = self.queue.take(moment.now, moment.linger, moment.hurry) else {
+        let Some(mut waiting) = self.queue.take(moment.now, moment.linger, moment.hurry) else {
             return Next::Later(self.queue.due(moment.linger, moment.hurry));
         };
+        if self.joining.size() > 0 {
+            self.joined = self.queue.join(&mut waiting, self.joining.size());
+        }
         self.build(waiting)
     }
 

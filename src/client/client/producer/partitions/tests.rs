@@ -98,7 +98,9 @@ impl Bench {
     }
 
     fn deliver(&mut self) {
-        for done in self.partitions.take_results().done {
+        let results = self.partitions.take_results();
+        results.wants_limits.iter().for_each(|topic| self.partitions.set_largest_batch(topic, 1_000_000));
+        for done in results.done {
             self.accumulator.release(&done.delivery, done.reserved);
             done.delivery.complete(done.outcome);
         }
@@ -129,6 +131,41 @@ fn error(delivery: &Delivery) -> ClientError {
 }
 
 const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
+
+/// Sends 3 MB, and answers each request after `millis`; the one with the number `too_large` is refused. Checks the offsets, and
+/// returns the size of each batch.
+fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize> {
+    let mut bench = Bench::new(&[("batch.size", "16384"), ("delivery.timeout.ms", "600000")]);
+    bench.partitions.config.may_grow = may_grow;
+    let deliveries: Vec<Delivery> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
+    let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+    for delivery in &deliveries {
+        let (delivery, done) = (delivery.clone(), done.clone());
+        delivery.clone().on_batch_done(move || _ = done.fetch_add(delivery.is_done().into(), Ordering::Relaxed));
+    }
+    let (mut sizes, mut end) = (Vec::new(), 0);
+    while let Some((_, sent)) = bench.next() {
+        assert_eq!(seen(&sent), (0, end, format!("{end:1000}")));
+        bench.pass(millis);
+        sizes.push(sent[0].ready.bytes.len());
+        let result = if sizes.len() == too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
+        end += if result.is_ok() { sent[0].ready.count } else { 0 };
+        bench.answer(sent, result);
+    }
+    assert!(deliveries.iter().map(offset).eq((0..3000).map(Some)));
+    assert_eq!(done.load(Ordering::Relaxed), 3000);
+    sizes
+}
+
+#[test]
+fn batches_that_wait_for_a_slow_broker_are_joined_unless_their_size_is_set() {
+    let thousands = |sizes: Vec<usize>| sizes.into_iter().map(|size| size / 1000).collect::<Vec<_>>();
+    assert_eq!(thousands(sizes_of_batches(true, 100, 0))[..5], [16, 64, 258, 985, 985]);
+    assert_eq!(thousands(sizes_of_batches(true, 100, 4))[..6], [16, 64, 258, 985, 492, 492]);
+    for (may_grow, millis) in [(false, 100), (true, 19), (true, 1000)] {
+        assert_eq!(thousands(sizes_of_batches(may_grow, millis, 0)).into_iter().max(), Some(16));
+    }
+}
 
 #[test]
 fn batches_behind_an_expired_one_keep_their_numbers() {
