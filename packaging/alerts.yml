@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down, hangs or cannot be reached"
       - alert: NodeIsNotReady
-        expr: strandline_node_problem{cause=~"no-quorum|metadata-behind|disk-full|disk-hangs|certificate-expired|not-serving"} == 1
+        expr: strandline_node_problem{cause=~"store-unreachable|no-quorum|metadata-behind|disk-full|disk-hangs|certificate-expired|not-serving"} == 1
         for: 1m
         labels:
           severity: critical

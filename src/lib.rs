@@ -34,6 +34,7 @@
 //! | | `load` | CSV and JSON files as records, for `strandline load` |
 //! | **broker** | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads |
 //! | | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them |
+//! | | `bucket` | a data dir in an object store: a file system that stores its changes in rounds |
 //! | | `metadata` | the cluster image and the records that change it: a pure state machine |
 //! | | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller |
 //! | | `replica` | leader and follower partitions: appends, reads, in-sync replicas, high watermark, fetchers, waits |

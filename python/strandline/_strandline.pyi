@@ -221,13 +221,14 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
     byte of it changes, and no lock file is created.
 
     From an object store, a scan reads only the segments between its start and its end, several parts at the same time.
-    The store has what the brokers have copied so far.
+    Remote segments are what the brokers have copied so far. A data dir in an object store has all that was acknowledged
+    before this call, and its broker may go on running.
 
     Parameters
     ----------
     data_dir : path-like
-        The broker's `log.dirs`, a snapshot (a folder, or a `.tar.zst` file), or the brokers' `object.store.url`:
-        "s3://BUCKET/FOLDER", "gs://...", "az://..." or a folder.
+        The broker's `log.dirs` or `object.store.url`: a folder, "s3://BUCKET/FOLDER", "gs://..." or "az://...". Or a
+        snapshot: a folder, or a `.tar.zst` file.
     cluster_id : str, optional
         The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
         restored cluster to an origin that has written nothing since.
@@ -850,7 +851,8 @@ class Cluster(_Connected):
     ----------
     data_dir : path-like, optional
         The folder for the data, in Apache Kafka's own layout. By default the data is in a temporary folder that is
-        deleted when the cluster is closed, and nothing waits for the disk.
+        deleted when the cluster is closed, and nothing waits for the disk. With a URL such as "s3://BUCKET/FOLDER",
+        all that the single broker acknowledges is in that object store, and a second start there ends the first.
     brokers : int, default 1
         One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
         Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
@@ -896,7 +898,8 @@ class Cluster(_Connected):
     InvalidConfigError
         If a key is unknown or a value is invalid.
     KafkaStorageError
-        If the data dir cannot be opened, or another broker uses it.
+        If the data dir cannot be opened, or another broker uses it. If a broker has lost its data dir in an object
+        store, later calls and `close` raise it too.
     OSError
         If the address cannot be bound.
 
@@ -1005,8 +1008,10 @@ class Cluster(_Connected):
         flights
         """
     @property
-    def data_dir(self) -> Path:
-        """The folder with the data, as a `pathlib.Path`; a temporary folder is deleted when the cluster is closed."""
+    def data_dir(self) -> Path | Any:
+        """The folder with the data, as a `pathlib.Path`, or its URL as text; a temporary folder is deleted when the cluster is
+        closed.
+        """
     @property
     def held_bytes(self) -> int:
         """The number of bytes of deleted segments that are still held by tables.

@@ -49,6 +49,7 @@ parameters! {
 
     data_dir: data_dir("data_dir") -> PathBuf;
     from_snapshot: local_path("from_snapshot") -> PathBuf;
+    local_data_dir: local_data_dir("data_dir") -> PathBuf;
     path: local_path("path") -> PathBuf;
     stored_data_dir: stored_data_dir("data_dir") -> PathBuf;
 

@@ -23,7 +23,7 @@ use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
 
 use crate::find::{Finished, NativeSearch};
-use crate::origin::Origin;
+use crate::origin::{Location, Origin};
 use crate::scan::ScanArguments;
 use crate::scannable;
 use crate::store_logs::StoreLocation;
@@ -43,13 +43,14 @@ const INTERNAL: &str = "__";
 /// byte of it changes, and no lock file is created.
 ///
 /// From an object store, a scan reads only the segments between its start and its end, several parts at the same time.
-/// The store has what the brokers have copied so far.
+/// Remote segments are what the brokers have copied so far. A data dir in an object store has all that was acknowledged
+/// before this call, and its broker may go on running.
 ///
 /// Parameters
 /// ----------
 /// data_dir : path-like
-///     The broker's `log.dirs`, a snapshot (a folder, or a `.tar.zst` file), or the brokers' `object.store.url`:
-///     "s3://BUCKET/FOLDER", "gs://...", "az://..." or a folder.
+///     The broker's `log.dirs` or `object.store.url`: a folder, "s3://BUCKET/FOLDER", "gs://..." or "az://...". Or a
+///     snapshot: a folder, or a `.tar.zst` file.
 /// cluster_id : str, optional
 ///     The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
 ///     restored cluster to an origin that has written nothing since.
@@ -92,6 +93,10 @@ pub fn open_log(
         // Another process may have another working directory.
         let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
         let place = StoreLocation { url, options, cluster_id };
+        if let Some(dir) = place.data_dir(py)? {
+            let logs = Logs::Dir(dir, Location::Store(place), None);
+            return Ok(DataDir { inner: Home::new("data dir", Arc::new(logs)) });
+        }
         let topics = place.list(py)?;
         return Ok(DataDir { inner: Home::new("object store", Arc::new(Logs::Store(topics, place))) });
     }
@@ -108,13 +113,14 @@ pub fn open_log(
     }
     let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
     let opened = runtime::outside(py, || ReadOnlyDir::open(RealFs::shared(), root));
-    Ok(DataDir { inner: Home::new("data dir", Arc::new(Logs::Dir(opened.map_err(errors::storage)?, unpacked))) })
+    let logs = Logs::Dir(opened.map_err(errors::storage)?, Location::DataDir(root.to_owned()), unpacked);
+    Ok(DataDir { inner: Home::new("data dir", Arc::new(logs)) })
 }
 
 /// Where logs are that no broker is asked for.
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
-    Dir(ReadOnlyDir, Option<Arc<TemporaryDir>>),
+    Dir(ReadOnlyDir, Location, Option<Arc<TemporaryDir>>),
     Store(StoredTopics, StoreLocation),
 }
 
@@ -150,7 +156,7 @@ fn counted(count: usize, what: &str) -> String {
 impl DataDir {
     /// Returns the committed offsets of the groups; `None` for an object store, which has none.
     fn groups(&self, py: Python<'_>) -> PyResult<Option<Groups>> {
-        let Logs::Dir(dir, _) = &**self.inner.get()? else { return Ok(None) };
+        let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
         let log = runtime::outside(py, || LogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
         let Some((source, _)) = log else { return Ok(Some(Groups::default())) };
         let groups = runtime::join(py, &mut runtime::apart(move || Groups::of_log(Arc::new(source)))?)?;
@@ -178,7 +184,7 @@ impl DataDir {
     #[getter]
     fn path(&self) -> PyResult<&Path> {
         Ok(match &**self.inner.get()? {
-            Logs::Dir(dir, _) => dir.root(),
+            Logs::Dir(dir, ..) => dir.root(),
             Logs::Store(_, place) => Path::new(&place.url),
         })
     }
@@ -192,7 +198,7 @@ impl DataDir {
     #[pyo3(signature = (internal=false))]
     fn topics(&self, internal: bool) -> PyResult<Vec<String>> {
         let names = match &**self.inner.get()? {
-            Logs::Dir(dir, _) => topics(dir)?.into_keys().collect(),
+            Logs::Dir(dir, ..) => topics(dir)?.into_keys().collect(),
             Logs::Store(topics, _) => topics.topics.keys().cloned().collect::<Vec<_>>(),
         };
         Ok(names.into_iter().filter(|name| internal || !name.starts_with(INTERNAL)).collect())
@@ -210,8 +216,8 @@ impl DataDir {
     ///     If the topic has no folder here.
     fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
         let name = name.as_str();
-        let (dir, unpacked) = match &**self.inner.get()? {
-            Logs::Dir(dir, unpacked) => (dir, unpacked.clone()),
+        let (dir, place, unpacked) = match &**self.inner.get()? {
+            Logs::Dir(dir, place, unpacked) => (dir, place.clone(), unpacked.clone()),
             Logs::Store(topics, place) => {
                 let source = store_logs::topic(py, topics, name)?;
                 return Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Store(source, place.clone())) });
@@ -227,12 +233,12 @@ impl DataDir {
             Some(folder) => source.keeping(folder),
             None => source,
         };
-        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, dir.root().to_owned())) })
+        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, dir.clone(), place)) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
         let dir = match &**self.inner.get()? {
-            Logs::Dir(dir, _) => dir,
+            Logs::Dir(dir, ..) => dir,
             Logs::Store(topics, place) => {
                 let count = counted(topics.topics.len(), "topic");
                 return Ok(format!("DataDir '{}': {count}, of cluster {}", place.url, topics.cluster_id));
@@ -254,7 +260,7 @@ impl DataDir {
 /// The logs of a topic.
 enum TopicLogs {
     /// With what is left out, and the data dir.
-    Dir(LogSource, Vec<String>, PathBuf),
+    Dir(LogSource, Vec<String>, ReadOnlyDir, Location),
     Store(StoreSource, StoreLocation),
 }
 
@@ -287,7 +293,7 @@ impl DataDirTopic {
 
     fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(source, _, dir) => (Origin::Logs(source, dir), source.topic()),
+            TopicLogs::Dir(source, _, dir, place) => (Origin::Logs(source, dir, place), source.topic()),
             TopicLogs::Store(source, place) => (Origin::Store(source, place), source.topic()),
         })
     }
@@ -336,7 +342,7 @@ impl DataDirTopic {
     #[getter]
     fn notes(&self) -> PyResult<Vec<String>> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(_, notes, _) => notes.clone(),
+            TopicLogs::Dir(_, notes, ..) => notes.clone(),
             TopicLogs::Store(..) => Vec::new(),
         })
     }

@@ -1,13 +1,12 @@
 //! Where the records of a scan come from: a cluster, a data dir or an object store.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_log::ReadOnlyDir;
-use strandline_log::fs::RealFs;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
@@ -22,8 +21,8 @@ use crate::store_logs::StoreLocation;
 pub enum Origin<'a> {
     /// On the brokers of a cluster.
     Cluster(&'a Arc<Source>),
-    /// In the logs of this data dir, which no broker has open.
-    Logs(&'a LogSource, &'a Path),
+    /// In the logs of this data dir, which another process finds at this location.
+    Logs(&'a LogSource, &'a ReadOnlyDir, &'a Location),
     /// In this object store.
     Store(&'a StoreSource, &'a StoreLocation),
 }
@@ -37,7 +36,7 @@ impl Origin<'_> {
                 None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
                 None => Err(source::no_registry()),
             },
-            Origin::Logs(_, dir) => schemas(py, dir, form),
+            Origin::Logs(_, dir, _) => schemas(py, dir, form),
             Origin::Store(..) => store_schemas(form),
         }
     }
@@ -49,12 +48,11 @@ impl Origin<'_> {
                 let (registry, runtime) = (source.registry().cloned(), runtime::handle()?.clone());
                 Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
             }
-            Origin::Logs(_, dir) => {
-                let dir = dir.to_path_buf();
+            Origin::Logs(_, dir, _) => {
+                let dir = (*dir).clone();
                 Arc::new(move |form| {
-                    let opened = ReadOnlyDir::open(RealFs::shared(), &dir)
-                        .and_then(|dir| LogSource::in_dir(&dir, SCHEMAS_TOPIC))
-                        .map_err(|error| ScanError::Store(error.to_string()))?;
+                    let opened = LogSource::in_dir(&dir, SCHEMAS_TOPIC);
+                    let opened = opened.map_err(|error| ScanError::Store(error.to_string()))?;
                     opened.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
                 })
             }
@@ -68,7 +66,7 @@ impl Origin<'_> {
             Origin::Cluster(source) => {
                 Location::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
             }
-            Origin::Logs(_, dir) => Location::DataDir((*dir).to_owned()),
+            Origin::Logs(_, _, place) => (*place).clone(),
             Origin::Store(_, place) => Location::Store((*place).clone()),
         }
     }
@@ -96,13 +94,13 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
 }
 
 /// Returns the schemas in a data dir, for the values or keys of its topics.
-pub(crate) fn schemas(py: Python<'_>, dir: &Path, form: Form) -> PyResult<Arc<ValueSchemas>> {
-    let opened = runtime::outside(py, || LogSource::in_dir(&ReadOnlyDir::open(RealFs::shared(), dir)?, SCHEMAS_TOPIC));
+pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDir, form: Form) -> PyResult<Arc<ValueSchemas>> {
+    let opened = runtime::outside(py, || LogSource::in_dir(dir, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
         Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
         None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
-            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.display());
+            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
             Err(PyValueError::new_err(sentence))
         }
     }

@@ -155,23 +155,15 @@ type Opened<'a> = (Location, SharedSource, Box<dyn Fn(Form) -> PyResult<Arc<Valu
 fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> PyResult<Opened<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
-        let opened = runtime::outside(py, || {
-            let dir = ReadOnlyDir::open(RealFs::shared(), &path)?;
-            LogSource::in_dir(&dir, &parts.topic)
-        });
-        let Some((source, _)) = opened.map_err(errors::storage)? else {
-            let sentence = format!("topic {} is no longer in {}", parts.topic, path.display());
-            return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
-        };
-        let schemas = {
-            let path = path.clone();
-            move |form| origin::schemas(py, &path, form)
-        };
-        return Ok((Location::DataDir(path), Arc::new(source), Box::new(schemas)));
+        let dir = runtime::outside(py, || ReadOnlyDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
+        return open_in_dir(py, dir, Location::DataDir(path), &parts.topic);
     }
     if let Some(url) = dict.get_item("object_store")? {
         let (options, cluster_id) = (item(dict, "options")?, item(dict, "cluster_id")?);
         let place = StoreLocation { url: url.extract()?, options, cluster_id };
+        if let Some(dir) = place.data_dir(py)? {
+            return open_in_dir(py, dir, Location::Store(place), &parts.topic);
+        }
         let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
         return Ok((Location::Store(place), Arc::new(source), Box::new(origin::store_schemas)));
     }
@@ -184,6 +176,14 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> Py
     let schemas = move |form| origin::Origin::Cluster(&source).schemas(py, form);
     let place = Location::Cluster { bootstrap: bootstrap.into(), config: config.into() };
     Ok((place, fetched, Box::new(schemas)))
+}
+
+fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDir, place: Location, topic: &str) -> PyResult<Opened<'py>> {
+    let Some((source, _)) = runtime::outside(py, || LogSource::in_dir(&dir, topic)).map_err(errors::storage)? else {
+        let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
+        return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
+    };
+    Ok((place, Arc::new(source), Box::new(move |form| origin::schemas(py, &dir, form))))
 }
 
 fn arrow(error: ArrowError) -> PyErr {

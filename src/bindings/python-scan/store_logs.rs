@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
+use strandline_log::ReadOnlyDir;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
@@ -28,6 +29,16 @@ pub struct StoreLocation {
 }
 
 impl StoreLocation {
+    /// Opens the data dir there; `None` if there is none, or the remote segments of a cluster are wanted.
+    pub(crate) fn data_dir(&self, py: Python<'_>) -> PyResult<Option<ReadOnlyDir>> {
+        if self.cluster_id.is_some() {
+            return Ok(None);
+        }
+        let place = self.clone();
+        let reading = move || strandline_bucket::read_dir(&place.url, place.options.into_iter().collect());
+        runtime::join(py, &mut runtime::apart(reading)?)?.map_err(errors::storage)
+    }
+
     /// Lists the topics there.
     pub(crate) fn list(&self, py: Python<'_>) -> PyResult<StoredTopics> {
         let place = self.clone();

@@ -72,6 +72,11 @@ impl Brokers {
         &self.data_dir
     }
 
+    /// Returns the folder for files that clients need: the temporary one if there is one, and otherwise the data dir.
+    pub fn folder_for_clients(&self) -> PathBuf {
+        self.temporary.lock().as_ref().map_or(self.data_dir.as_path(), |temporary| temporary.dir.path()).to_owned()
+    }
+
     /// Returns whether the cluster was closed.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
@@ -89,11 +94,12 @@ impl Brokers {
 
     /// Stops the brokers, then deletes a temporary data dir.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<Temporary>) -> Result<(), String> {
+        let failure = local.failure();
         let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             true => local.discard().await,
             false => local.stop_all().await,
         };
-        let stopped = stopped.map_err(|error| error.to_string());
+        let stopped = failure.map_or(stopped.map_err(|error| error.to_string()), Err);
         // Deleting files may wait for the disk.
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use strandline_bucket::Bucket;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::shutdown::Shutdown;
@@ -51,6 +52,8 @@ pub struct Node {
     /// The signal that ends its tasks.
     pub shutdown: Shutdown,
     pub(super) tables: Option<TableProvider>,
+    /// The data dir, if it is in an object store.
+    pub bucket: Option<Arc<Bucket>>,
 }
 
 impl Node {

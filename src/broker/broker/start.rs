@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use strandline_bucket::{Bucket, BucketError, BucketOptions};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
-use strandline_config::{ConfigError, Values, broker as key, listener, rules};
+use strandline_config::{ConfigError, Values, broker as key, bucket, listener, rules};
 use strandline_connection::Connector;
 use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumTiming, SnapshotLimits, Voter,
@@ -105,11 +106,16 @@ pub enum OpenError {
     /// The data dir cannot be opened.
     #[error(transparent)]
     Log(#[from] StorageError),
+    /// The data dir is in an object store, and cannot be used.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
     /// The metadata cannot be read.
     #[error(transparent)]
     Controller(#[from] ControllerError),
     /// A stop took too long.
-    #[error("the stop gave up waiting for {0} after {CLOSING:?}, so it is not clean: check the disk")]
+    #[error(
+        "the stop gave up waiting for {0} after {CLOSING:?}, so it is not clean: check the disk or the object store"
+    )]
     StopTimedOut(&'static str),
 }
 
@@ -118,11 +124,33 @@ impl Broker {
     /// of its cluster before [`Broker::join`].
     pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
         Box::pin(async move {
+            let Some(url) = bucket::url(&options.properties) else { return Broker::open_in(options, None).await };
+            let BrokerOptions { properties, file_system, socket_clock, .. } = options.clone();
+            let opening = blocking(move || {
+                let options = BucketOptions::of(&url, &properties, file_system, socket_clock);
+                Ok(Bucket::open(options.map_err(|error| OpenError::Unsupported(error.to_string()))?)?)
+            });
+            let bucket = opening.await?;
+            let options = BrokerOptions { file_system: bucket.clone(), durable: true, ..options };
+            Broker::open_in(options, Some(bucket.clone())).await.map_err(|error| {
+                bucket.kill();
+                bucket.failure().map_or(error, OpenError::Bucket)
+            })
+        })
+    }
+
+    /// As [`Broker::open`], after a data dir in an object store was claimed.
+    fn open_in(
+        options: BrokerOptions,
+        bucket: Option<Arc<Bucket>>,
+    ) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
+        Box::pin(async move {
             let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
                 options;
             let disk_failures = DiskFailures::default();
             let root = PathBuf::from(rules::data_dirs(&properties).first().cloned().unwrap_or_default());
-            let room = Arc::new(Room::new(file_system.clone(), root, disk::reserve(&properties), durable));
+            let has_file = durable && bucket.is_none();
+            let room = Arc::new(Room::new(file_system.clone(), root, disk::reserve(&properties), has_file));
             let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system, room.clone()));
             let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
@@ -216,6 +244,7 @@ impl Broker {
                 metrics,
                 shutdown: Shutdown::new(),
                 tables: options.tables,
+                bucket,
             });
             let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
             let opening = {
@@ -232,6 +261,7 @@ impl Broker {
                 })
             };
             let replicas = Arc::new(opening.await?);
+            replicas.follow_rounds();
             let for_segments =
                 object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
             if for_segments.is_none() {
@@ -312,7 +342,7 @@ impl Broker {
             let failures = broker.disk_failures.clone();
             broker.node.shutdown.spawn(disk::watch_room(broker.partitions.clone(), broker.lifecycle.clone(), failures));
             broker.node.shutdown.spawn(broker.health.clone().watch());
-            if durable && !alone {
+            if has_file && !alone {
                 let root = broker.partitions.replicas.root().to_owned();
                 broker.node.shutdown.spawn(broker.lifecycle.probe.clone().run(
                     broker.metadata.clone(),
@@ -335,6 +365,15 @@ impl Broker {
     /// A log cannot be closed.
     pub fn stop(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
         Box::pin(async move {
+            let closed = self.close(hand_over).await;
+            let Some(bucket) = &self.node.bucket else { return closed };
+            bucket.kill();
+            bucket.failure().map_or(closed, |failure| Err(failure.into()))
+        })
+    }
+
+    fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
+        Box::pin(async move {
             if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
                 self.lifecycle.hand_over().await;
             }
@@ -349,7 +388,11 @@ impl Broker {
                 partitions.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
                 Ok(partitions.replicas.close(partitions.node.clock.now())?)
             });
-            self.step("the logs", deadline, closing).await?
+            self.step("the logs", deadline, closing).await??;
+            if let Some(bucket) = &self.node.bucket {
+                self.step("the object store", deadline, bucket.close()).await??;
+            }
+            Ok(())
         })
     }
 
@@ -378,6 +421,7 @@ impl Broker {
     /// Ends all tasks at once, and closes nothing.
     pub fn kill(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            self.node.bucket.iter().for_each(|bucket| bucket.kill());
             self.node.shutdown.abort().await;
             self.metadata.controller.kill().await;
         })

@@ -130,6 +130,18 @@ impl LogStore {
         self.0.journal.lock().entries(range, bytes)
     }
 
+    /// Waits for the round that stores the log, if the data dir is in an object store.
+    async fn until_stored(&self) -> Result<(), StorageFault> {
+        let Some(remote) = self.0.fs.remote() else { return Ok(()) };
+        let _awaited = Awaited::begin(&self.0);
+        let error = match self.0.tasks.unless_begun(remote.stored()).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => self.0.failed(&ControllerError::Ended(error.to_string())),
+            None => AnyError::error("it ends"),
+        };
+        Err(StorageIOError::write_logs(error).into())
+    }
+
     async fn change(
         &self,
         change: impl FnOnce(&Store) -> Result<(), ControllerError> + Send + 'static,
@@ -227,6 +239,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
         };
         self.change(append).await?;
+        self.until_stored().await?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }

@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use strandline_common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 
 use super::checkpoint::{self, Offsets};
 use super::config::LogConfig;
@@ -159,6 +159,11 @@ impl LogDir {
     /// How the volume treats the names of folders.
     pub fn name_rules(&self) -> NameRules {
         self.name_rules
+    }
+
+    /// Returns whether its files are in an object store ([`Remote`](super::fs::Remote)).
+    pub fn is_remote(&self) -> bool {
+        self.fs().remote().is_some()
     }
 
     /// Returns whether the last broker closed all logs.
@@ -360,7 +365,7 @@ impl LogDir {
         LogOptions {
             dir: self.path_of(&partition),
             handles: self.handles.clone(),
-            recovery_point: offset(&self.recovery_points),
+            recovery_point: if self.is_remote() { Offset::MAX } else { offset(&self.recovery_points) },
             log_start_offset: offset(&self.log_starts),
             cleaned_to: offset(&self.cleaned),
             clean: self.clean,

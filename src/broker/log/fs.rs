@@ -35,6 +35,7 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -136,7 +137,27 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     fn set_access(&self, _path: &Path, _like: Option<&Path>) -> io::Result<()> {
         Ok(())
     }
+    /// Returns the rounds of a file system that keeps its files in an object store; `None` for a disk.
+    fn remote(&self) -> Option<&dyn Remote> {
+        None
+    }
 }
+
+/// A file system that stores its changes elsewhere, in rounds. A sync does nothing. After a crash it has all files as they
+/// were when the last confirmed round began, so only the last segment of a log can be incomplete.
+pub trait Remote: Send + Sync {
+    /// Lets the next round begin soon, because a request waits for it.
+    fn hurry(&self);
+    /// Waits until all changes before this call are stored. Fails if they never will be.
+    fn stored(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
+    /// Sets the function that is called before each round.
+    fn before_each_round(&self, before: BeforeRound);
+    /// Returns whether so many bytes are not stored that producers must be refused.
+    fn is_behind(&self) -> bool;
+}
+
+/// Runs before a round notes the files, and must not block. Its result is called when the round is confirmed.
+pub type BeforeRound = Box<dyn Fn() -> Box<dyn FnOnce() + Send> + Send + Sync>;
 
 /// A file system that several modules share.
 pub type SharedFs = Arc<dyn FileSystem>;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use strandline_common::blocking::DiskRwLock;
 
 use super::fs::handles::{Handle, Handles};
 use super::fs::{Durability, remove_if_there, replace_file};
@@ -19,7 +19,7 @@ use super::fs::{Durability, remove_if_there, replace_file};
 pub(crate) struct IndexFile {
     handles: Handles,
     file: Arc<Handle>,
-    state: RwLock<IndexState>,
+    state: DiskRwLock<IndexState>,
     /// Whether the file has content that was never synced.
     unsynced: AtomicBool,
 }
@@ -40,14 +40,14 @@ impl IndexFile {
         IndexFile {
             handles: handles.clone(),
             file,
-            state: RwLock::new(IndexState::Unread),
+            state: DiskRwLock::new(IndexState::Unread),
             unsynced: AtomicBool::new(false),
         }
     }
 
     /// Creates an index without entries and ignores the file's content.
     pub(crate) fn fresh(handles: &Handles, file: Arc<Handle>) -> IndexFile {
-        let state = RwLock::new(IndexState::Open { entries: Vec::new(), written: None });
+        let state = DiskRwLock::new(IndexState::Open { entries: Vec::new(), written: None });
         IndexFile { handles: handles.clone(), file, state, unsynced: AtomicBool::new(false) }
     }
 

@@ -35,11 +35,13 @@ use super::recovery::{Checked, Names, base_of, check, sort_out, swapped_range};
 use super::segment::{LOG, Segment, Shape};
 
 /// A data dir that is only read; see the module.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ReadOnlyDir {
     root: PathBuf,
     handles: Handles,
     meta: Option<MetaProperties>,
+    /// A sentence for the report of each log.
+    note: Option<String>,
 }
 
 /// A log that was found in a data dir.
@@ -59,7 +61,7 @@ impl ReadOnlyDir {
     /// and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDir, StorageError> {
         let handles = Handles::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
-        let mut dir = ReadOnlyDir { root: root.to_owned(), handles, meta: None };
+        let mut dir = ReadOnlyDir { root: root.to_owned(), handles, meta: None, note: None };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;
         dir.meta = MetaProperties::read(dir.fs(), root)?;
@@ -71,6 +73,12 @@ impl ReadOnlyDir {
             return Err(StorageError::NoDataDir { path: root.to_owned(), text });
         }
         Ok(dir)
+    }
+
+    /// Adds a sentence to the report of each log.
+    #[must_use]
+    pub fn with_note(self, note: Option<String>) -> ReadOnlyDir {
+        ReadOnlyDir { note, ..self }
     }
 
     fn fs(&self) -> &dyn FileSystem {
@@ -123,7 +131,7 @@ impl ReadOnlyDir {
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, FoundLog>, StorageError> {
         self.check_free()?;
         let clean = self.is_clean()?;
-        let mut damaged = Vec::new();
+        let mut damaged = Vec::from_iter(self.note.clone());
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damaged)?;
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
         let mut found = BTreeMap::new();
@@ -133,7 +141,7 @@ impl ReadOnlyDir {
                 handles: &self.handles,
                 dir: self.root.join(partition.to_string()),
                 clean,
-                recovery_point: at(&recovery_points),
+                recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { at(&recovery_points) },
                 log_start: at(&log_starts),
                 report: RecoveryReport { notes: damaged.clone(), ..RecoveryReport::default() },
             };

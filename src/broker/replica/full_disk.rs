@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::Origin;
+use strandline_log::fs::Remote;
 use strandline_log::room::Room;
 use strandline_metadata::plan::Shortage;
 use strandline_metadata::topic_name::is_internal;
@@ -46,6 +47,9 @@ impl Partition {
         }
         if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
             return Err(WriteError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
+        }
+        if self.is_in_bucket() && self.shared_state.remote().is_some_and(Remote::is_behind) {
+            return Err(WriteError::StoreBehind);
         }
         let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
         // This broker knows its own disk better than the metadata does.

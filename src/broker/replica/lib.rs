@@ -12,6 +12,7 @@
 //! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
 //! | what happens if an append takes long | `stalls` |
 //! | what changes while a disk is full | `full_disk` |
+//! | what waits for a log dir in an object store | `stored` |
 //! | the state of all logs at one moment, for a copy | `cut` |
 //!
 //! This module does not know about groups, authorization or the controller. Requests to change the ISR are sent through
@@ -38,6 +39,7 @@ mod roles;
 mod session;
 mod shared_state;
 mod stalls;
+mod stored;
 mod strays;
 #[cfg(test)]
 mod tests;

@@ -150,6 +150,9 @@ impl ReplicaManager {
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
         let shared_state = SharedState::new(clock.clone(), socket_clock, metrics);
         shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
+        if dir.is_remote() {
+            shared_state.set_bucket(fs);
+        }
         // Until the broker registers again, the controller knows it by the epoch of its previous registration.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
@@ -375,7 +378,7 @@ impl ReplicaManager {
         self.save_log_starts().map(drop)
     }
 
-    fn save_log_starts(&self) -> Result<Offsets, StorageError> {
+    pub(super) fn save_log_starts(&self) -> Result<Offsets, StorageError> {
         let mut all = self.kept.lock();
         for partition in self.all_open() {
             put_or_remove(&mut all.log_starts, partition.id(), partition.log_start_offset());

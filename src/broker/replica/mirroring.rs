@@ -86,7 +86,8 @@ impl Partition {
             self.shared_state.note_log_start();
         }
         let replication = Replication { offset: log.log_end_offset(), led: inner.led };
-        let effects = leadership.appended(replication.offset, self.shared_state.now(), &self.eligible());
+        let effects =
+            leadership.appended(self.committable(replication.offset), self.shared_state.now(), &self.eligible());
         self.show(inner);
         drop(guard);
         self.apply_effects(effects);

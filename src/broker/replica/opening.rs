@@ -150,9 +150,10 @@ impl ReplicaManager {
         Ok(log)
     }
 
-    /// Opens all partitions that have a folder, if the last shutdown was not clean. `spec` returns the state of each.
+    /// Opens all partitions that have a folder, if the last shutdown was not clean. `spec` returns the state of each. Logs in an
+    /// object store stay closed, because opening one loads its last segment.
     pub fn recover_all(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        if !self.dir.was_clean() {
+        if !self.dir.was_clean() && !self.dir.is_remote() {
             self.open_stored(spec);
         }
     }

@@ -32,6 +32,7 @@ use super::PartitionSpec;
 use super::error::{LeaderHint, WriteError};
 use super::isr::{Effects, IsrProposal, IsrState, Leadership, LedPartition};
 use super::shared_state::{IsrRequest, SharedState};
+use super::stored::ON_DISK;
 use super::throttle::Throttled;
 use super::waiters::{Waiter, Waiters, Watches};
 
@@ -80,6 +81,8 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
+    /// How far the log is in the object store ([`stored`](super::stored)).
+    pub(super) stored_end: AtomicI64,
     min_in_sync_replicas: AtomicI32,
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
@@ -103,6 +106,7 @@ impl Partition {
         now: Duration,
     ) -> Partition {
         let known = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
+        let stored_end = if shared_state.remote().is_some() { log.log_end_offset() } else { ON_DISK };
         let partition = Partition {
             id: spec.id.clone(),
             topic_id: spec.topic_id,
@@ -113,6 +117,7 @@ impl Partition {
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(known),
+            stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
@@ -159,7 +164,7 @@ impl Partition {
                     effects
                 }
                 Role::Following => {
-                    let ends = (self.high_watermark(), inner.log.log_end_offset());
+                    let ends = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) = Leadership::new(spec.local, &led, ends, max_lag, now, eligible);
                     inner.role = Role::Leading(Box::new(leadership));
@@ -422,7 +427,7 @@ impl Partition {
             }
             // Without followers there is no lag to measure, so the time is not needed.
             let now = if leadership.is_alone() { Duration::ZERO } else { self.shared_state.now() };
-            let effects = leadership.appended(inner.log.log_end_offset(), now, &self.eligible());
+            let effects = leadership.appended(self.committable(inner.log.log_end_offset()), now, &self.eligible());
             let left = replication(leadership);
             self.show(inner);
             drop(guard);
@@ -450,7 +455,8 @@ impl Partition {
         tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing after those in the object store");
         inner.log.begin_behind(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
-        let effects = leadership.appended(inner.log.log_end_offset(), self.shared_state.now(), &self.eligible());
+        let end = self.committable(inner.log.log_end_offset());
+        let effects = leadership.appended(end, self.shared_state.now(), &self.eligible());
         self.show(inner);
         drop(guard);
         self.apply_effects(effects);

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_log::StorageError;
+use strandline_log::fs::{Remote, SharedFs};
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
@@ -55,6 +56,8 @@ pub(super) struct SharedState {
     cutting: OnceLock<Cutting>,
     pub(super) metrics: Metrics,
     pub(super) disks: Disks,
+    /// The file system, if the log dir is in an object store.
+    bucket: OnceLock<SharedFs>,
     pub(super) stalls: Stalls,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
@@ -75,6 +78,7 @@ impl SharedState {
             stalls: Stalls::new(socket_clock, metrics.clone()),
             metrics,
             disks: Disks::default(),
+            bucket: OnceLock::new(),
             has_new_log_start: AtomicBool::new(false),
         })
     }
@@ -119,6 +123,15 @@ impl SharedState {
     pub(super) fn request_isr(&self, request: IsrRequest) {
         // The channel is closed if the broker is shutting down.
         let _ = self.isr_requests.send(request);
+    }
+
+    pub(super) fn set_bucket(&self, fs: SharedFs) {
+        let _ = self.bucket.set(fs);
+    }
+
+    /// Returns the rounds of the log dir, if it is in an object store.
+    pub(super) fn remote(&self) -> Option<&dyn Remote> {
+        self.bucket.get()?.remote()
     }
 
     pub(super) fn set_cutting(&self, cutting: Cutting) {

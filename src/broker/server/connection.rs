@@ -43,6 +43,8 @@ const PIPELINED: usize = 64;
 /// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
 /// One request is always read.
 const HELD: usize = 1 << 20;
+/// The same for produce requests that wait for a data dir in an object store. Each waits for a tenth of a second or more.
+const HELD_FOR_BUCKET: usize = 32 << 20;
 /// After how many bytes of produce requests no more are gathered.
 const GATHERED: usize = 256 << 10;
 /// The largest response that is copied, to be written together with the one before it.
@@ -252,7 +254,7 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
             () = async { match mute.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
                 mute = None;
             }
-            frame = reader.next(stream), if mute.is_none() && may_read(&slots) => {
+            frame = reader.next(stream), if mute.is_none() && may_read(&slots, broker) => {
                 let burst = gathering.take();
                 let Ok(Some(frame)) = frame else {
                     drop(burst);
@@ -335,8 +337,11 @@ async fn finish_appends(connection: &Connection, slots: &mut VecDeque<Slot>, shu
 }
 
 /// Returns whether another request may be read.
-fn may_read(slots: &VecDeque<Slot>) -> bool {
-    slots.len() < PIPELINED && slots.iter().map(Slot::holds).sum::<usize>() < HELD
+fn may_read(slots: &VecDeque<Slot>, broker: &Broker) -> bool {
+    let held = slots.iter().map(Slot::holds).sum::<usize>();
+    let is_produce = |slot: &Slot| matches!(slot, Slot::Working(Work { overlap: Overlap::Produce, .. }));
+    let waits_for_bucket = || broker.node().bucket.is_some() && held < HELD_FOR_BUCKET && slots.iter().all(is_produce);
+    slots.len() < PIPELINED && (held < HELD || waits_for_bucket())
 }
 
 /// Returns whether a request may begin after these.

@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_admin::Admin;
+use strandline_bucket::read_dir;
 use strandline_client::Connector;
 use strandline_common::clock::SystemClock;
 use strandline_common::numbers::grouped;
 use strandline_common::shutdown::Shutdown;
-use strandline_config::Scope;
+use strandline_config::{Scope, bucket};
 use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_scan::find::{Finder, Found, Groups, LIMIT, OFFSETS_TOPIC};
 use strandline_scan::scan::Position;
 use strandline_scan::{FetchSource, LogSource, ScanError};
+use strandline_store::Options;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -54,8 +56,8 @@ pub(super) struct Find {
     /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
     #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it
-    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
+    /// Read the data dir of a stopped broker, or one in an object store, instead of a cluster, without changing it
+    #[arg(long, value_name = "DIR", value_parser = super::data_dir())]
     data_dir: Option<PathBuf>,
 }
 
@@ -113,7 +115,10 @@ impl Find {
         mut finder: Finder,
         positions: &[Position; 2],
     ) -> Result<(), Failure> {
-        let dir = ReadOnlyDir::open(RealFs::shared(), dir)?;
+        let dir = match dir.to_str().filter(|dir| bucket::is_url(dir)) {
+            Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data dir"))?,
+            None => ReadOnlyDir::open(RealFs::shared(), dir)?,
+        };
         let mut names = self.topics.clone();
         if names.is_empty() {
             names.extend(

@@ -159,6 +159,11 @@ fn local_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| strandline_config::rules::check_folder("it", &path).map(|()| path))
 }
 
+/// Parses the data dir of a broker, which may be the URL of an object store.
+fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| strandline_config::rules::check_data_dir("it", &path).map(|()| path))
+}
+
 fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,

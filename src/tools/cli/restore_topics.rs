@@ -14,6 +14,7 @@ use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::TopicPartition;
 use strandline_config::topic as key;
+use strandline_log::ReadOnlyDir;
 use strandline_network::offsets::LATEST;
 use strandline_snapshot::{expired_records, origin_in_store};
 use strandline_store::Options;
@@ -43,6 +44,14 @@ impl StoreArgs {
         let given =
             self.options.iter().map(|it| pair("--store-option", it).map(|(name, value)| (name.to_owned(), value)));
         given.chain(id.map(Ok)).collect()
+    }
+
+    /// Opens the data dir at `url`; `None` if there is none, or the remote segments of a cluster are wanted.
+    pub(super) fn data_dir(&self, url: &str) -> Result<Option<ReadOnlyDir>, Failure> {
+        if self.cluster_id.is_some() {
+            return Ok(None);
+        }
+        Ok(strandline_bucket::read_dir(url, store_options(&self.options)?)?)
     }
 
     /// Lists the topics in the store at `url`.

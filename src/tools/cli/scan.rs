@@ -96,8 +96,8 @@ pub(super) struct ScanTopic {
     /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
     #[arg(long, value_parser = format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
-    /// given by its URL
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or a data dir or remote segments in
+    /// an object store, given by its URL
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -156,7 +156,17 @@ impl ScanTopic {
         let now = SystemClock::shared().now();
         let options = self.options(now)?;
         let is_store = |url: &&str| url.contains("://") || strandline_tiered::topics::is_store(&RealFs, url.as_ref());
-        if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store) {
+        let url = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store);
+        let opened = match (url, &self.data_dir) {
+            (Some(url), _) => self.store.data_dir(url)?,
+            (None, Some(dir)) => Some(ReadOnlyDir::open(RealFs::shared(), dir)?),
+            (None, None) => None,
+        };
+        if let Some(opened) = opened {
+            let schemas = self.schemas(|form| in_dir(&opened, form))?;
+            return self.write(self.topic_in(&opened)?, options, schemas, &catalog_in(&opened));
+        }
+        if let Some(url) = url {
             return connect::run_outside(|connector| {
                 let schemas = self.schemas(|form| match form {
                     Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
@@ -176,11 +186,6 @@ impl ScanTopic {
                     StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
                 self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as Catalog))
             });
-        }
-        if let Some(dir) = &self.data_dir {
-            let opened = ReadOnlyDir::open(RealFs::shared(), dir)?;
-            let schemas = self.schemas(|form| in_dir(&opened, form))?;
-            return self.write(self.topic_in(&opened)?, options, schemas, &catalog_in(&opened));
         }
         let values = self.connect.values(Scope::Admin, &[])?;
         connect::run_outside(|connector| {

@@ -29,8 +29,9 @@ pub(super) struct Serve {
     /// Read KAFKA_* variables and CLUSTER_ID as the image apache/kafka does; they override the file
     #[arg(long, conflicts_with = "listen")]
     from_env: bool,
-    /// Folder of the records (log.dirs) [default: strandline-data; with a command, a temporary folder]
-    #[arg(long, value_name = "DIR", value_parser = super::local_path())]
+    /// Folder of the records (log.dirs), or a URL such as s3://BUCKET/FOLDER [default: strandline-data; with a command, a
+    /// temporary folder]
+    #[arg(long, value_name = "DIR", value_parser = super::data_dir())]
     data_dir: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free one [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]

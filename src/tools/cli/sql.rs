@@ -90,8 +90,8 @@ pub(super) struct Sql {
     /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
     #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
-    /// given by its URL
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or a data dir or remote segments in
+    /// an object store, given by its URL
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]

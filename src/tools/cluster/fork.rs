@@ -78,9 +78,9 @@ impl LocalCluster {
         };
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
         let files = Files::new(store.map_err(TopicsError::from)?);
-        copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id()?).await?;
+        copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
         // This cluster may have been restored so recently that it has no states of its own.
-        copy.share_remote_segments(&files, &self.cluster_id()?, false).await?;
+        copy.share_remote_segments(&files, &self.cluster_id().await?, false).await?;
         Ok(Some(files))
     }
 
@@ -115,7 +115,7 @@ impl LocalCluster {
         let options = store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default());
         let store = options.and_then(|options| Store::open(&url, &options));
         let files = Files::new(store.map_err(|error| CopyError::from(TopicsError::from(error)))?);
-        let deleted = files.delete_cluster(&self.cluster_id()?).await;
+        let deleted = files.delete_cluster(&self.cluster_id().await?).await;
         Ok(deleted.map_err(|source| CopyError::from(TopicsError::Read { url, source }))?)
     }
 
@@ -138,7 +138,8 @@ impl LocalCluster {
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
-        let (fs, now, values, origin) = (self.file_system(), self.now(), self.broker_values()?, self.cluster_id()?);
+        let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
+        let origin = self.cluster_id().await?;
         let files = self.store_for(&copy).await?;
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
         let cluster_id = in_place(|| copy.begin_life(&fs, &lineage, &values, now))?;
@@ -242,7 +243,8 @@ impl LocalCluster {
             let Some(image) = newest.map(|broker| broker.controller().read(Image::clone)) else { return Ok(None) };
             let write = |(broker, cut): (&Arc<Broker>, BrokerCut)| -> Result<Parts, CopyError> {
                 let (id, dir) = (broker.node().id, part_dir(root, is_alone, broker.node().id));
-                let led = cut.write(fs.as_ref(), &dir, selection.topics, selection.earlier)?;
+                let led =
+                    cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
                 Ok(Parts { broker: id, dir, led, followed: cut.followed().to_vec() })
             };
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
@@ -309,6 +311,11 @@ impl LocalCluster {
     pub(super) fn now(&self) -> Timestamp {
         self.members.first().settings.clock.now()
     }
+}
+
+/// Returns the file system that has both the data dir of a broker and the paths of `local`.
+pub(super) fn files_of(broker: &Broker, local: SharedFs) -> SharedFs {
+    broker.node().bucket.clone().map_or(local, |bucket| bucket)
 }
 
 /// Returns the folder for the partitions that a broker writes.

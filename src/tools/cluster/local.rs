@@ -17,7 +17,7 @@ use strandline_broker::{Broker, can_be_refused_for_a_topic};
 use strandline_client::ClientError;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_config::listener;
+use strandline_config::{bucket, listener};
 use strandline_controller::Voter;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::faulty::DiskFault;
@@ -242,6 +242,9 @@ impl LocalCluster {
     ) -> Result<LocalCluster, LocalError> {
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
+        if let Some(url) = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir)) {
+            return Err(LocalError::Members(bucket::only_one_broker(url)));
+        }
         let roster = Roster::read(settings.file_system.as_ref(), data_dir, count)?;
         let dirs: Vec<_> = roster.brokers.iter().map(|id| (*id, data_dir.join(format!("broker-{id}")))).collect();
         let directories = format(settings.file_system.as_ref(), &dirs, None)?;
@@ -432,6 +435,19 @@ impl LocalCluster {
     /// Returns all brokers that run in this process.
     pub fn running(&self) -> Vec<Arc<Broker>> {
         self.members.iter().filter_map(|member| member.runner.broker()).collect()
+    }
+
+    /// Returns whether the data dir of its only broker is in an object store.
+    pub(super) fn is_in_bucket(&self) -> bool {
+        self.members.first().settings.is_in_bucket()
+    }
+
+    /// Returns why the broker has ended, if its data dir is in an object store. Nothing of that cluster works then.
+    pub fn failure(&self) -> Option<String> {
+        match self.is_in_bucket().then(|| self.members.first().state())? {
+            BrokerState::Died { reason } => Some(reason),
+            _ => None,
+        }
     }
 
     /// Returns whether the brokers have processes of their own.

@@ -25,6 +25,7 @@ use strandline_metadata::Image;
 use strandline_metrics::samples::Sample;
 use strandline_snapshot::CopyError;
 
+use super::fork::files_of;
 use super::health::{self, Conditions};
 use super::links::Links;
 use super::network::Network;
@@ -74,6 +75,8 @@ pub(super) enum Order {
     Ports(Vec<(u16, NodeId)>),
     /// Return the values of all metrics.
     Metrics,
+    /// Return the id of the cluster.
+    ClusterId,
     /// Prepare a cut ([`ToChild::Lock`]).
     PrepareCut,
     /// Write the partitions of the last cut, of these topics or of all, into this folder, and the metadata. The last path
@@ -102,6 +105,8 @@ pub(super) enum Answer {
     Leader(NodeId),
     /// The values of all metrics.
     Metrics(Vec<Sample>),
+    /// The id of the cluster.
+    ClusterId(String),
     /// The partitions that were written, the others with records, and how far the metadata was applied.
     Written(Vec<CopiedPartition>, Vec<(String, i32)>, Offset),
     /// Why the copy could not be written.
@@ -148,6 +153,7 @@ impl Subject {
             }
             Order::UntilKnown(topics) => health::until(&self.broker, |image| health::known(image, &topics)).await,
             Order::Metrics => return Answer::Metrics(self.broker.metrics().await.all().collect()),
+            Order::ClusterId => return Answer::ClusterId(self.broker.node().cluster_id.to_string()),
             Order::PrepareCut => self.broker.prepare_cut().await,
             Order::WriteCut(dir, topics, earlier) => {
                 let Some(cut) = self.cut.lock().take() else {
@@ -155,7 +161,7 @@ impl Subject {
                 };
                 let broker = self.broker.clone();
                 let writing = move || -> Result<Answer, CopyError> {
-                    let fs = RealFs::shared();
+                    let fs = files_of(&broker, RealFs::shared());
                     let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
                     let (image, applied) = (broker.controller().read(Image::clone), broker.controller().last_applied());
                     let now = SystemClock::shared().now();

@@ -37,7 +37,7 @@ impl LocalCluster {
             return Err(LocalError::Members(sentence.to_owned()));
         }
         let mut next = self.next_id.lock().await;
-        let (id, template, cluster_id) = (*next, self.members.original(), self.cluster_id()?);
+        let (id, template, cluster_id) = (*next, self.members.original(), self.cluster_id().await?);
         let dir = self.data_dir().join(format!("broker-{id}"));
         let mut settings = template.settings.on_free_ports(&dir);
         settings.set("node.id", &id.to_string());

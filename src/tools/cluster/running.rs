@@ -306,16 +306,21 @@ impl BoundBroker {
     }
 }
 
-/// Ends a broker whose disk fails while other brokers can lead, or that leads a second cluster. Returns the reason.
+/// Ends a broker whose disk fails while other brokers can lead, that leads a second cluster, or that has lost its data dir in an
+/// object store. Returns the reason.
 fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
     let death = watch::Sender::new(None);
     let died = death.subscribe();
     let (failing, superseded, failed) =
         (broker.disk_failed(), broker.controller().superseded(), Arc::downgrade(broker));
+    let lost = broker.node().bucket.as_ref().map(|bucket| bucket.failed());
     tokio::spawn(async move {
-        let reason = tokio::select! {
-            failure = failing => failure.map(|failure| format!("its disk failed, and others can lead: {failure}")),
-            reason = superseded => reason,
+        let reason = match lost {
+            Some(lost) => lost.await.map(|error| error.to_string()),
+            None => tokio::select! {
+                failure = failing => failure.map(|failure| format!("its disk failed, and others can lead: {failure}")),
+                reason = superseded => reason,
+            },
         };
         let Some(reason) = reason else { return };
         tracing::error!("broker failed: {reason}");

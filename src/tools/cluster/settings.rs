@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::transport::{SharedTransport, Tcp};
-use strandline_config::{ConfigError, Scope, Values, find, is_foreign, properties};
+use strandline_config::{ConfigError, Scope, Values, broker, bucket, find, is_foreign, properties};
 use strandline_log::fs::{FileSystem, RealFs, read_file};
 use strandline_metadata::plan::CreateTopic;
 
@@ -135,6 +135,11 @@ impl BrokerSettings {
         self.properties.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str())
     }
 
+    /// Returns whether the data dir is in an object store.
+    pub fn is_in_bucket(&self) -> bool {
+        self.get("log.dirs").or(self.get("log.dir")).is_some_and(bucket::is_url)
+    }
+
     /// Returns whether a key exists.
     pub fn knows(key: &str) -> bool {
         find(Scope::Broker, key).is_some()
@@ -213,6 +218,10 @@ impl BrokerSettings {
         let mut copy = self.on_free_ports(log_dir).in_cluster(cluster_id);
         // The tables of the original are in this catalog.
         copy.properties.retain(|(key, _)| key != "iceberg.rest.catalog.url");
+        // A data dir in an object store has a default for this, and the copy shares its remote segments.
+        if let Some(url) = self.values().ok().and_then(|values| values.get(broker::OBJECT_STORE_URL)) {
+            copy.set(broker::OBJECT_STORE_URL.name(), &url);
+        }
         copy
     }
 

@@ -3,14 +3,19 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use strandline_bucket::{Bucket, BucketOptions};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
-use strandline_config::{Values, rules};
+use strandline_config::{Values, bucket, rules};
+use strandline_log::fs::{Durability, SharedFs};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::shared_offsets;
-use strandline_snapshot::{self as snapshot, CopyError, Manifest, RestoreOptions, Restored, is_archive};
+use strandline_snapshot::{
+    self as snapshot, CopyError, Destination, Manifest, RestoreOptions, Restored, is_archive, unpack,
+};
 
 use super::fork::{Selection, in_place};
 use super::local::{LocalCluster, LocalError};
+use super::orders::{Answer, Order};
 use super::settings::BrokerSettings;
 
 /// Returns the node id of a single broker whose settings have none.
@@ -26,7 +31,8 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::Copy`]. An older snapshot at `path` then stays.
     pub async fn snapshot(&self, path: &Path, topics: Option<&[String]>) -> Result<Manifest, LocalError> {
-        let (fs, now, values, origin) = (self.file_system(), self.now(), self.broker_values()?, self.cluster_id()?);
+        let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
+        let origin = self.cluster_id().await?;
         let workspace = in_place(|| snapshot::begin(&fs, path))?;
         let earlier = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
@@ -40,8 +46,13 @@ impl LocalCluster {
         Ok(in_place(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
     }
 
-    /// Returns the id of this cluster, from the data dir of one of its brokers.
-    pub(super) fn cluster_id(&self) -> Result<String, CopyError> {
+    /// Returns the id of this cluster, from the data dir of one of its brokers. One in an object store has it only while it runs.
+    pub(super) async fn cluster_id(&self) -> Result<String, CopyError> {
+        if self.is_in_bucket()
+            && let Some(Answer::ClusterId(id)) = self.members.first().runner.ask(Order::ClusterId).await
+        {
+            return Ok(id);
+        }
         let root = self.log_dir(self.members.first().id).unwrap_or_default();
         let meta = MetaProperties::read(self.file_system().as_ref(), &root)?;
         Ok(meta.map(|meta| meta.cluster_id).unwrap_or_default())
@@ -87,15 +98,43 @@ impl BrokerSettings {
         brokers: NodeId,
         mut options: RestoreOptions,
     ) -> Result<Restored, CopyError> {
-        let fail = |error: strandline_config::ConfigError| CopyError::File {
-            path: to.to_owned(),
-            source: std::io::Error::other(error.to_string()),
-        };
-        let values = self.values().map_err(fail)?;
+        let values = self.values().map_err(|error| failed(to, error))?;
         if options.nodes.is_empty() {
             options.nodes = if brokers == 1 { vec![rules::node_id(&values)] } else { (0..brokers).collect() };
         }
         options.durable = self.durable;
-        snapshot::restore(&self.file_system, from, to, &options, &values, self.clock.now())
+        match to.to_str().filter(|to| bucket::is_url(to)) {
+            Some(url) => self.restore_into_bucket(from, url.trim_end_matches('/'), &options, &values),
+            None => snapshot::restore(&self.file_system, from, to, &options, &values, self.clock.now()),
+        }
     }
+
+    fn restore_into_bucket(
+        &self,
+        from: &Path,
+        url: &str,
+        options: &RestoreOptions,
+        values: &Values,
+    ) -> Result<Restored, CopyError> {
+        let to = Path::new(url);
+        let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());
+        let opening = opening.map_err(|error| failed(to, error))?;
+        // A claim would end a broker that runs there. The changes of a reader stay on this machine.
+        if let Some((existing, _)) = Bucket::read(opening.clone()).map_err(|error| failed(to, error))? {
+            Destination::claim(&(existing as SharedFs), to, Durability::Lazy)?;
+        }
+        let bucket = Bucket::open(opening).map_err(|error| failed(to, error))?;
+        // An archive is unpacked on the local disk, so that its bytes are uploaded once.
+        let folder = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
+        if is_archive(from) {
+            unpack(self.file_system.as_ref(), from, &folder)?;
+        }
+        let restored = snapshot::restore(&(bucket.clone() as SharedFs), &folder, to, options, values, self.clock.now());
+        let closed = bucket.close_blocking().map_err(|error| failed(to, error));
+        restored.and_then(|restored| closed.map(|()| restored))
+    }
+}
+
+fn failed(path: &Path, error: impl ToString) -> CopyError {
+    CopyError::File { path: path.to_owned(), source: std::io::Error::other(error.to_string()) }
 }

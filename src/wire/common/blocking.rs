@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A lock that is held for longer than this is probably held during a sync.
@@ -43,6 +43,34 @@ impl<T> DiskMutex<T> {
     /// Returns the lock if it is free within this time.
     pub fn try_lock_for(&self, time: Duration) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock_for(time)
+    }
+
+    /// Returns the value, which needs no lock.
+    pub fn get_mut(&mut self) -> &mut T {
+        self.0.get_mut()
+    }
+}
+
+/// A lock for several readers or one writer, who may wait for the disk.
+#[derive(Debug)]
+pub struct DiskRwLock<T>(RwLock<T>);
+
+impl<T> DiskRwLock<T> {
+    /// Creates it.
+    pub fn new(value: T) -> DiskRwLock<T> {
+        DiskRwLock(RwLock::new(value))
+    }
+
+    /// Waits for a shared lock; [`in_place`] if that takes long.
+    #[inline]
+    pub fn read(&self) -> RwLockReadGuard<'_, T> {
+        self.0.try_read_for(BRIEF).unwrap_or_else(|| in_place(|| self.0.read()))
+    }
+
+    /// Waits for the exclusive lock; [`in_place`] if that takes long.
+    #[inline]
+    pub fn write(&self) -> RwLockWriteGuard<'_, T> {
+        self.0.try_write_for(BRIEF).unwrap_or_else(|| in_place(|| self.0.write()))
     }
 }
 

@@ -24,6 +24,7 @@ pub const ROOT: &str = "root";
 pub const PARTS: &[&str] = &[
     "arrow",
     "broker",
+    "bucket",
     "client",
     "cluster",
     "common",

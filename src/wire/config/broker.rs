@@ -174,8 +174,19 @@ keys! {
 
     /// The data dir, if `log.dirs` is not set.
     LOG_DIR: List = "log.dir", ("/tmp/kafka-logs"), Any, High, Honoured;
-    /// The data dirs. Only one is supported yet.
+    /// The data dirs. Only one is supported yet. With the URL of an object store, all sizes of segments are 16 MiB by default,
+    /// and `object.store.url` is its folder `store`.
     LOG_DIRS: Option<List> = "log.dirs", (null), Any, High, Honoured;
+    /// Where a broker whose data dir is in an object store makes the folder for local copies of its files. If it is not set,
+    /// the temporary folder. Only Strandline has this key.
+    BUCKET_CACHE_DIR: Option<Text> = "bucket.cache.dir", (null), Any, Medium, Honoured;
+    /// The size of those copies, above which the least recently used ones are dropped. Only Strandline has this key.
+    BUCKET_CACHE_BYTES: LongBytes = "bucket.cache.bytes", (4 * GIB), AtLeast(0), Medium, Honoured;
+    /// The average time between two writes to a data dir in an object store, under a steady load of small records. A longer one
+    /// costs less, and delays acknowledgements. Only Strandline has this key.
+    BUCKET_JOURNAL_INTERVAL_MS: IntMs = "bucket.journal.interval.ms", (250), AtLeast(0), Medium, Honoured;
+    /// How long a broker tries to write to its data dir in an object store before it ends. Only Strandline has this key.
+    BUCKET_TIMEOUT_MS: IntMs = "bucket.timeout.ms", (100 * SECOND), AtLeast(1), Medium, Honoured;
     /// The data dir, or `*`: the broker keeps its replicas, and gets no new ones.
     CORDONED_LOG_DIRS: List = "cordoned.log.dirs", (""), Any, Medium, Honoured, PerBroker;
     /// The folder of the metadata log. If it is not set, the first data dir.

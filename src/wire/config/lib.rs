@@ -11,6 +11,7 @@
 //! | [`stored`] | configs from the metadata log, without invalid entries |
 //! | [`alter`] | the operations of AlterConfigs: set, delete, append, subtract |
 //! | [`rules`] | rules that involve several keys |
+//! | [`bucket`] | a data dir in an object store |
 //! | [`listener`] | `NAME://host:port` |
 //! | [`of_listener`] | the keys of single listeners |
 //! | [`properties`] | server.properties |
@@ -39,6 +40,7 @@ pub mod adopt;
 pub mod alter;
 pub mod broker;
 pub mod broker_rest;
+pub mod bucket;
 pub mod client;
 pub mod client_metrics;
 pub mod docs;

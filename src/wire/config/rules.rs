@@ -9,7 +9,7 @@ use super::key::Scope;
 use super::listener::{Role, SecurityProtocol};
 use super::value::split_list;
 use super::values::{Layer, Values};
-use super::{broker, client, client_metrics, group, listener, mirror, security, tiered, topic};
+use super::{broker, bucket, client, client_metrics, group, listener, mirror, security, tiered, topic};
 
 /// Why a build without the feature `iceberg` has no tables.
 pub const WITHOUT_ICEBERG: &str =
@@ -81,7 +81,7 @@ fn broker_rules(values: &Values) -> Option<String> {
         ));
     }
     let dirs = data_dirs(values);
-    if let Some(sentence) = dirs.iter().find_map(|dir| check_folder("log.dirs", Path::new(dir)).err()) {
+    if let Some(sentence) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
         return Some(sentence);
     }
     if dirs.len() != 1 {
@@ -93,7 +93,7 @@ fn broker_rules(values: &Values) -> Option<String> {
             "remote.log.storage.system.enable is true: set object.store.url to the place for remote segments".into(),
         );
     }
-    connections_by_address(values).err().or_else(|| listener::check(values))
+    connections_by_address(values).err().or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
 }
 
 /// Returns the limits of single addresses (`max.connections.per.ip.overrides`).
@@ -163,23 +163,40 @@ pub fn data_dirs(values: &Values) -> Vec<String> {
     values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR))
 }
 
-/// Checks that the path of a data dir or a snapshot is no URL, which would become a local folder such as `s3:`. `name` is the
-/// argument that has the path.
+/// Checks that a path is no URL, which would become a local folder such as `s3:`. `name` is the argument that has the path.
 ///
 /// # Errors
 /// A sentence with the scheme of the URL. The rest may contain a secret.
 pub fn check_folder(name: &str, path: &Path) -> Result<(), String> {
+    match scheme(&path.to_string_lossy()) {
+        None => Ok(()),
+        Some(scheme) => Err(format!("{name} is a URL ({scheme}://...): it must be a path on this machine")),
+    }
+}
+
+/// As [`check_folder`], for the data dir of a broker, which may also be in an object store.
+///
+/// # Errors
+/// A sentence with the scheme of the URL.
+pub fn check_data_dir(name: &str, path: &Path) -> Result<(), String> {
     let text = path.to_string_lossy();
+    match scheme(&text).filter(|_| !bucket::is_url(&text)) {
+        None => Ok(()),
+        Some(scheme) if text.contains("://") => Err(format!(
+            "{name} is a URL ({scheme}://...): it must be a path on this machine, or begin with s3://, gs://, az:// or file:///"
+        )),
+        Some(scheme) => {
+            Err(format!("{name} is a URL ({scheme}://...) that has lost a slash: give it as text, and not as a path"))
+        }
+    }
+}
+
+/// Returns the scheme of a URL; `None` for a path.
+fn scheme(text: &str) -> Option<&str> {
     // Python's pathlib turns the two slashes into one. A single letter is a drive of Windows.
     let is_scheme = |word: &str| word.len() > 1 && word.chars().all(|letter| letter.is_ascii_alphanumeric());
     let shortened = text.split_once(":/").filter(|(word, _)| is_scheme(word));
-    match text.split_once("://").or(shortened) {
-        None => Ok(()),
-        Some((scheme, _)) => Err(format!(
-            "{name} is a URL ({scheme}://...): it must be a path on this machine. Only tiered storage and Iceberg tables \
-             can be in an object store (object.store.url)"
-        )),
-    }
+    text.split_once("://").or(shortened).map(|(scheme, _)| scheme)
 }
 
 /// Checks a value of `cordoned.log.dirs` against the data dirs in `values`. Only the broker itself can do that, because

@@ -15,7 +15,7 @@ use super::error::{ConfigError, Owner};
 use super::key::{ConfigType, Key, KeyDef, Scope, Support, Update};
 use super::of_listener::{self, OfListeners, find_prefixed, is_of_listener};
 use super::value::{Kind, Value};
-use super::{all, find, is_foreign, is_internal, nearest, rules};
+use super::{all, bucket, find, is_foreign, is_internal, nearest, rules};
 
 /// The source of a value, with its code in DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -181,7 +181,12 @@ impl Values {
             rules::name_node(&mut layer);
         }
         let layers = vec![(source, layer)];
-        let values = Values { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
+        let mut values = Values { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
+        if scope == Scope::Broker
+            && let Some(url) = bucket::url(&values)
+        {
+            values.layers.push((Source::Default, bucket::defaults(&url)));
+        }
         rules::check(&values)?;
         Ok((values, notices))
     }

@@ -135,7 +135,7 @@ impl Cloud {
         let refused = |source| StoreError::Refused { url: url.to_owned(), source };
         Ok(match self {
             Cloud::S3 => {
-                let mut builder = AmazonS3Builder::new().with_url(url);
+                let mut builder = AmazonS3Builder::new().with_url(url).with_retry(options.retries());
                 for (key, value) in S3.of(url, options)? {
                     builder = builder.with_config(key, value);
                 }
@@ -158,7 +158,7 @@ impl Cloud {
                 Arc::new(builder.build().map_err(refused)?)
             }
             Cloud::Google => {
-                let mut builder = GoogleCloudStorageBuilder::new().with_url(url);
+                let mut builder = GoogleCloudStorageBuilder::new().with_url(url).with_retry(options.retries());
                 for (key, value) in GOOGLE.of(url, options)? {
                     builder = builder.with_config(key, value);
                 }
@@ -175,7 +175,7 @@ impl Cloud {
                 Arc::new(builder.build().map_err(refused)?)
             }
             Cloud::Azure => {
-                let mut builder = MicrosoftAzureBuilder::new().with_url(url);
+                let mut builder = MicrosoftAzureBuilder::new().with_url(url).with_retry(options.retries());
                 for (key, value) in AZURE.of(url, options)? {
                     builder = builder.with_config(key, value);
                 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use object_store::RetryConfig;
+
 use super::StoreError;
 
 /// The option that lets a store get its keys from the machine that it runs on.
@@ -12,6 +14,7 @@ const MACHINE_IDENTITY: &str = "machine_identity";
 pub struct Options {
     given: BTreeMap<String, String>,
     without_environment: bool,
+    without_retries: bool,
 }
 
 impl std::fmt::Debug for Options {
@@ -23,7 +26,7 @@ impl std::fmt::Debug for Options {
 
 impl FromIterator<(String, String)> for Options {
     fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> Options {
-        Options { given: pairs.into_iter().collect(), without_environment: false }
+        Options { given: pairs.into_iter().collect(), ..Options::default() }
     }
 }
 
@@ -51,6 +54,18 @@ impl Options {
         Options { without_environment: true, ..self }
     }
 
+    /// Returns the same options for a caller that repeats failed requests itself.
+    #[must_use]
+    pub fn without_retries(self) -> Options {
+        Options { without_retries: true, ..self }
+    }
+
+    /// Returns how the client repeats a request.
+    pub(super) fn retries(&self) -> RetryConfig {
+        let default = RetryConfig::default();
+        if self.without_retries { RetryConfig { max_retries: 0, ..default } } else { default }
+    }
+
     /// Returns the given options of a store.
     pub(super) fn given(&self) -> Vec<(String, String)> {
         let given = self.given.iter().filter(|(name, _)| *name != MACHINE_IDENTITY);
@@ -71,13 +86,14 @@ impl Options {
     }
 }
 
-/// The variables that the clouds' own programs read too.
+/// The variables that the clouds' own programs, or polars, read too.
 const ENVIRONMENT: &[&str] = &[
     "AWS_ACCESS_KEY_ID",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT",
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",
     "AWS_REGION",

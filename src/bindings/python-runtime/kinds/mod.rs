@@ -136,8 +136,13 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
                  brokers, write strandline.connect('{text}'); for a folder of this name, write './{text}'"
             )))
         }
-        _ => local_path(name, value),
+        _ => strandline_config::rules::check_data_dir(name, &folder).map(|()| folder).map_err(PyValueError::new_err),
     }
+}
+
+/// As [`data_dir`], for a copy, which cannot be in an object store.
+pub fn local_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    data_dir(name, value).and_then(|_| local_path(name, value))
 }
 
 /// Returns the data dir or the object store that `open_log` reads.

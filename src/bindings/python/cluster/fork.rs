@@ -80,7 +80,7 @@ impl Cluster {
     fn fork(
         &self,
         py: Python<'_>,
-        #[pyo3(from_py_with = arg::data_dir)] data_dir: Option<PathBuf>,
+        #[pyo3(from_py_with = arg::local_data_dir)] data_dir: Option<PathBuf>,
         #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
     ) -> PyResult<Cluster> {
         let brokers = self.running()?;

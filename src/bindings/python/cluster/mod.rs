@@ -18,11 +18,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, Protection, metrics_table};
 use strandline_common::ids::NodeId;
+use strandline_config::bucket;
 use strandline_config::listener::SecurityProtocol;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -76,7 +78,8 @@ const OF_EACH: [&str; 8] = [
 /// ----------
 /// data_dir : path-like, optional
 ///     The folder for the data, in Apache Kafka's own layout. By default the data is in a temporary folder that is
-///     deleted when the cluster is closed, and nothing waits for the disk.
+///     deleted when the cluster is closed, and nothing waits for the disk. With a URL such as "s3://BUCKET/FOLDER",
+///     all that the single broker acknowledges is in that object store, and a second start there ends the first.
 /// brokers : int, default 1
 ///     One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
 ///     Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
@@ -122,7 +125,8 @@ const OF_EACH: [&str; 8] = [
 /// InvalidConfigError
 ///     If a key is unknown or a value is invalid.
 /// KafkaStorageError
-///     If the data dir cannot be opened, or another broker uses it.
+///     If the data dir cannot be opened, or another broker uses it. If a broker has lost its data dir in an object
+///     store, later calls and `close` raise it too.
 /// OSError
 ///     If the address cannot be bound.
 ///
@@ -159,7 +163,10 @@ impl Cluster {
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
-        Ok(source)
+        match brokers.local.failure() {
+            Some(sentence) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence)),
+            None => Ok(source),
+        }
     }
 }
 
@@ -278,12 +285,19 @@ impl Cluster {
             let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
             settings.set("log.dirs", text);
         }
-        if iceberg && !settings.is_set("object.store.url") {
+        let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
+        if let Some(url) = url.filter(|_| brokers > 1) {
+            return Err(errors::invalid(bucket::only_one_broker(url)));
+        }
+        let is_in_bucket = settings.is_in_bucket();
+        if iceberg && !settings.is_set("object.store.url") && !is_in_bucket {
             settings = settings.with_store_in(&data_dir);
         }
         if temporary.is_some() {
             settings = settings.without_sync();
         }
+        // Some clients need their certificates in files.
+        let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };
         if let Some(from) = from_snapshot {
             if data_dir.as_os_str().is_empty() {
                 return Err(errors::invalid("from_snapshot needs the argument data_dir, not log_dirs"));
@@ -407,7 +421,7 @@ impl Cluster {
         let (brokers, source) = self.inner.get()?;
         if style == "schema-registry" {
             let url = self.schema_registry_url()?;
-            return access::registry_config(py, &url, &brokers.access, user, &brokers.data_dir);
+            return access::registry_config(py, &url, &brokers.access, user, &brokers.folder_for_clients());
         }
         let main = brokers.access.protocol;
         let protocol = protocol.map_or(Ok(main), |name| access::protocol_named(name, brokers.access.protocols()))?;
@@ -415,10 +429,15 @@ impl Cluster {
         access::client_config(py, (protocol, &bootstrap), &brokers.access, user, style)
     }
 
-    /// The folder with the data, as a `pathlib.Path`; a temporary folder is deleted when the cluster is closed.
+    /// The folder with the data, as a `pathlib.Path`, or its URL as text; a temporary folder is deleted when the cluster is
+    /// closed.
     #[getter]
-    fn data_dir(&self) -> PyResult<&PathBuf> {
-        Ok(&self.inner.get()?.0.data_dir)
+    fn data_dir<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let data_dir = &self.inner.get()?.0.data_dir;
+        match data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir)) {
+            Some(url) => url.into_bound_py_any(py),
+            None => data_dir.into_bound_py_any(py),
+        }
     }
 
     /// The number of bytes of deleted segments that are still held by tables.

@@ -94,14 +94,22 @@ impl Transactions {
         self.runtime.ask(partition, ask).await
     }
 
-    /// Waits until readers see the end of a transaction whose outcome is in the log, but not for long.
-    pub(crate) async fn wait_for_markers(&self, transactional_id: &str) {
+    /// Waits until readers see the end of a transaction whose outcome is in the log, but not for long. With a data dir in an
+    /// object store there is no limit, because a reader without a broker would lack the last transaction of a job.
+    ///
+    /// # Errors
+    /// Such a broker has stopped before it had stored the markers.
+    pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
         let settled = self.ask::<Settled>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
+        if self.markers.node.bucket.is_some() {
+            return settled.await.map(drop);
+        }
         tokio::select! {
             // If the coordinator has moved, the next one writes the markers.
             _ = settled => {}
             () = self.markers.node.socket_clock.sleep(LONGEST_WAIT_FOR_MARKERS) => {}
         }
+        Ok(())
     }
 
     /// Reads from the coordinator of a transactional id.

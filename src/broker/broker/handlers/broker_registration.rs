@@ -6,9 +6,11 @@
 //!   another cluster   INCONSISTENT_CLUSTER_ID
 //!   a duplicate       DUPLICATE_BROKER_REGISTRATION, if another broker with this id has a live session and a
 //!                     connection
+//!   a bucket          INVALID_REGISTRATION, if the controller's data dir is in an object store: it has no other brokers
 //!   a repetition      a broker that did not receive the response gets the same one again
 //!   the rest          in `metadata/plan/brokers.rs`
 
+use strandline_config::bucket;
 use strandline_metadata::Image;
 use strandline_metadata::plan::{self, Registration};
 use strandline_metadata::records::{BrokerEndpoint, BrokerFeature};
@@ -32,6 +34,10 @@ pub(super) async fn handle(
         return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID);
     }
     let id = request.broker_id;
+    if let Some(url) = bucket::url(&active_controller.node.properties).filter(|_| id != active_controller.node.id) {
+        tracing::warn!(broker = id, "rejected a broker: {}", bucket::only_one_broker(&url));
+        return refuse(ErrorCode::INVALID_REGISTRATION);
+    }
     let registration = Registration {
         id,
         incarnation_id: request.incarnation_id,

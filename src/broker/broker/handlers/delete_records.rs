@@ -9,6 +9,7 @@
 //!                  allowed if cleanup.policy is empty
 //!   replicas       the response waits until all live replicas have the new log start offset. After timeout_ms it is
 //!                  REQUEST_TIMED_OUT, and the replicas still follow later
+//!   a bucket       the response waits in the same way until the object store has the new log start offset
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -53,6 +54,11 @@ pub(super) async fn handle(
     }
     let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let mut late = pin!(partitions.node.socket_clock.sleep(wait));
+    let stored = tokio::select! {
+        biased;
+        stored = partitions.replicas.store_log_starts() => stored.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
+        () = &mut late => Err(ErrorCode::REQUEST_TIMED_OUT),
+    };
     let mut is_late = false;
     let mut topics = Vec::with_capacity(begun.len());
     for (name, begun) in begun {
@@ -60,6 +66,7 @@ pub(super) async fn handle(
         for (partition_index, done) in begun {
             let done = match done {
                 Done::Known(done) => done,
+                Done::Waits(_, start) if stored.is_err() => stored.map(|()| start),
                 Done::Waits(partition, start) => loop {
                     let waiter = Waiter::new();
                     partition.wait_for_low_watermark(&waiter);

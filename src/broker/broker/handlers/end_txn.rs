@@ -26,10 +26,10 @@ pub(super) async fn handle(
         version: if context.version >= 5 { 2 } else { 0 },
     };
     let answer = transactions.ask(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
-    let reply = answer.await.and_then(|reply| reply);
-    if reply.is_ok() {
-        transactions.wait_for_markers(&request.transactional_id).await;
-    }
+    let reply = match answer.await.and_then(|reply| reply) {
+        Ok(ended) => transactions.wait_for_markers(&request.transactional_id).await.map(|()| ended),
+        refused => refused,
+    };
     let response = match reply {
         Ok(Some(Producer { id, epoch })) => {
             EndTxnResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }

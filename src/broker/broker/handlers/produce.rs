@@ -6,7 +6,7 @@
 //!
 //! Rules
 //!   acks 0    no response; an error closes the connection, because the client would notice nothing else
-//!   acks 1    the response is sent when the leader has appended the batch
+//!   acks 1    the response is sent when the leader has appended the batch; with a data dir in an object store, as for all
 //!   acks all  requires min.insync.replicas before the append (otherwise NOT_ENOUGH_REPLICAS). The response is sent
 //!             when the high watermark has passed the batch: NOT_ENOUGH_REPLICAS_AFTER_APPEND if fewer are in sync by
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests of the connection are handled meanwhile
@@ -349,7 +349,8 @@ fn accept(partition: Arc<Partition>, acks: i16, (appended, wait): (AppendInfo, O
         log_start_offset: appended.log_start_offset,
         ..Default::default()
     };
-    (response, wait.filter(|_| acks == -1).map(|append| (partition, append)))
+    let waits = |_: &Replication| acks == -1 || acks == 1 && partition.is_in_bucket();
+    (response, wait.filter(waits).map(|append| (partition, append)))
 }
 
 fn refuse_append(partition: &Partition, error: &WriteError) -> PartitionProduceResponse {

@@ -120,6 +120,7 @@ impl Health {
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
             disk_hangs,
+            store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
             refused_certificate: refusals.into_iter().next(),
             silent_leaders: self.silent_leaders(),

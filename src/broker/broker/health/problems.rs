@@ -14,6 +14,7 @@ const SOON: i64 = 30 * DAY;
 /// The cause of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
+    StoreUnreachable,
     NoQuorum,
     MetadataBehind,
     DiskFull,
@@ -29,7 +30,8 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    pub(super) const ALL: [Cause; 12] = [
+    pub(super) const ALL: [Cause; 13] = [
+        Cause::StoreUnreachable,
         Cause::NoQuorum,
         Cause::MetadataBehind,
         Cause::DiskFull,
@@ -47,6 +49,7 @@ impl Cause {
     /// Returns its name, which does not change between releases.
     pub(super) fn name(self) -> &'static str {
         match self {
+            Cause::StoreUnreachable => "store-unreachable",
             Cause::NoQuorum => "no-quorum",
             Cause::MetadataBehind => "metadata-behind",
             Cause::DiskFull => "disk-full",
@@ -63,8 +66,11 @@ impl Cause {
     }
 
     fn is_severe(self) -> bool {
-        use Cause::{CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing};
-        matches!(self, NoQuorum | MetadataBehind | DiskFull | DiskHangs | CertificateExpired | NotServing)
+        use Cause::{CertificateExpired, DiskFull, DiskHangs, MetadataBehind, NoQuorum, NotServing, StoreUnreachable};
+        matches!(
+            self,
+            StoreUnreachable | NoQuorum | MetadataBehind | DiskFull | DiskHangs | CertificateExpired | NotServing
+        )
     }
 }
 
@@ -87,6 +93,8 @@ pub(super) struct Circumstances {
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
     pub(super) disk_hangs: bool,
+    /// Why the writes to a data dir in an object store fail.
+    pub(super) store_error: Option<String>,
     /// Why changed certificates could not be read,
     pub(super) unreadable_certificate: Option<String>,
     /// and why clients or other nodes may refuse those in use.
@@ -110,6 +118,9 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
     let (has_contact, is_controller) = (facts.contact_age_ms <= max_age, facts.controller_id == id);
     let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
+        Cause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
+            format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and the keys. {error}")
+        }),
         Cause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
         Cause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
             let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);

@@ -184,7 +184,8 @@ impl Partitions {
     }
     /// Returns the absolute path of the log dir, as Kafka reports it.
     pub(super) fn absolute_log_dir(&self) -> PathBuf {
-        std::path::absolute(self.log_dir()).unwrap_or_else(|_| self.log_dir().to_owned())
+        let absolute = std::path::absolute(self.log_dir()).ok().filter(|_| self.node.bucket.is_none());
+        absolute.unwrap_or_else(|| self.log_dir().to_owned())
     }
 
     /// Returns the path of the log dir.

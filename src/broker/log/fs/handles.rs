@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 
 use super::real::open_files_limit;
 use super::{File, Kept, Map, OpenMode, SharedFs};
@@ -114,7 +115,7 @@ impl Handles {
 
     /// Returns a handle for the file at `path`, without opening it.
     pub fn handle(&self, path: PathBuf) -> Arc<Handle> {
-        let state = Mutex::new(FileState { path, open: None, maps: Vec::new() });
+        let state = DiskMutex::new(FileState { path, open: None, maps: Vec::new() });
         Arc::new(Handle { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
     }
 }
@@ -173,7 +174,7 @@ impl Pool {
 pub struct Handle {
     pool: Arc<Pool>,
     used: AtomicU64,
-    state: Mutex<FileState>,
+    state: DiskMutex<FileState>,
 }
 
 #[derive(Debug)]

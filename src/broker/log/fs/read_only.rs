@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume};
+use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Remote, SharedFs, Stat, Volume};
 
 /// A read-only view of a file system; see the module.
 #[derive(Debug, Clone)]
@@ -83,6 +83,10 @@ impl FileSystem for ReadOnlyFs {
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
         self.0.lock_holder(path)
+    }
+
+    fn remote(&self) -> Option<&dyn Remote> {
+        self.0.remote()
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strandline_common::os;
 
-use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
+use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, Remote, SharedFs, Stat, Volume};
 use crate::room::{Room, is_bulk, is_out_of_space};
 
 /// The callback for failures.
@@ -153,6 +153,10 @@ impl FileSystem for WatchedFs {
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
         self.under.lock_holder(path)
+    }
+
+    fn remote(&self) -> Option<&dyn Remote> {
+        self.under.remote()
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
             "link-cut" => Code::LinkCut,
             "two-voters" => Code::TwoVoters,
             "disk-full" => Code::DiskFull,
+            "store-unreachable" => Code::StoreUnreachable,
             "stray-folders" => Code::StrayFolders,
             cause if cause.starts_with("certificate-") => Code::Certificate,
             _ => Code::NodeNotServing,

@@ -68,6 +68,7 @@ codes! {
     NodeOutdated "node-outdated" "A node is cut off from the quorum or lags behind it, and gives its clients old metadata."
     NodeNotServing "node-not-serving" "A registered broker does not answer, is fenced, or has a disk that hangs."
     DiskFull "disk-full" "The disk of a node is full, so the node takes no records."
+    StoreUnreachable "store-unreachable" "A broker cannot write to its data dir in an object store, so it acknowledges nothing."
     StrayFolders "stray-folders" "A node keeps folders that belong to no partition."
     Certificate "certificate" "A certificate of a node expires within 30 days, has expired, or cannot be used."
     ClockDiffers "clock-differs" "The controller's clock differs from the clock of this host."

@@ -1,0 +1,380 @@
+//! Opens a data dir in an object store, to write it or only to read it, and closes it.
+//!
+//! Its requests run on threads of their own. So a file can be loaded from any thread, even if all threads of the broker wait
+//! for it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use strandline_common::blocking::in_place;
+use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_common::ids::Uuid;
+use strandline_common::os::host_name;
+use strandline_common::shutdown::Shutdown;
+use strandline_config::{Values, bucket};
+use strandline_log::fs::{BeforeRound, RealFs, Remote};
+use strandline_log::{ReadOnlyDir, StorageError};
+use strandline_store::Options;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{Notify, watch};
+
+use crate::cache::Cache;
+use crate::error::{BucketError, Cause};
+use crate::files::Files;
+use crate::format::{self, Claimant};
+use crate::options::BucketOptions;
+use crate::pace::Pace;
+use crate::plan::{LIMITS, Noted};
+use crate::protocol::{self, Claim, Reading};
+use crate::requests::{Patience, Requests};
+use crate::table::Table;
+use crate::writer::Writer;
+
+/// Above this many bytes that are not stored, producers are refused.
+const MAX_UNSTORED: u64 = 128 << 20;
+/// Above this many, compaction and restores wait, so that they never cause that refusal.
+const MAX_UNSTORED_COPIES: u64 = 32 << 20;
+/// How long a reader waits for a start or a checkpoint to complete, and its pause between two attempts.
+const READER_WAITS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(250));
+
+/// A data dir in an object store. It is the [file system](crate::fs) of its broker.
+#[derive(Debug)]
+pub struct Bucket {
+    pub(crate) shared: Arc<Shared>,
+    runtime: Mutex<Option<Runtime>>,
+}
+
+/// What the file system, the open files and the tasks share.
+pub(crate) struct Shared {
+    pub(crate) url: String,
+    pub(crate) clock: SharedClock,
+    pub(crate) runtime: Handle,
+    tasks: Shutdown,
+    /// The requests of rounds and of the checks of the claim,
+    pub(crate) lasting: Requests,
+    /// and all others.
+    pub(crate) brief: Requests,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) cache_bytes: u64,
+    pub(crate) table: Arc<Mutex<Table>>,
+    /// Lock this after the copy of a file, never before it.
+    pub(crate) files: Mutex<Files>,
+    /// Notified when the next round may be due earlier.
+    pub(crate) wake: Arc<Notify>,
+    /// Locked while a round runs, because the bytes that it has noted must not change.
+    pub(crate) round: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) before_round: OnceLock<BeforeRound>,
+    pub(crate) progress: watch::Sender<Progress>,
+}
+
+/// How far the rounds are.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The number of the last confirmed round.
+    pub(crate) confirmed: u64,
+    /// Set when there will be no more rounds; without an error if the last one has closed the data dir.
+    ended: Option<Result<(), Cause>>,
+}
+
+impl Bucket {
+    /// Claims the data dir, or creates it. A broker that has it open is fenced. Blocks until it can be written.
+    ///
+    /// # Errors
+    /// [`BucketError`]. Nothing has changed but the claim.
+    pub fn open(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
+        let pace = Pace::new(options.interval);
+        let bucket = Bucket::new(options)?;
+        bucket.shared.run_step(bucket.shared.clone().start(pace))?;
+        Ok(bucket)
+    }
+
+    /// Returns the data dir with all that was acknowledged before this call, and a sentence if that state may not last. Returns
+    /// `None` if the store has no data dir. It writes nothing, so changes of its files stay on this machine.
+    ///
+    /// # Errors
+    /// [`BucketError`].
+    pub fn read(options: BucketOptions) -> Result<Option<(Arc<Bucket>, Option<String>)>, BucketError> {
+        let bucket = Bucket::new(options)?;
+        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state())? {
+            Reading::Absent => return Ok(None),
+            Reading::Certain(table) => (table, None),
+            Reading::Uncertain(table, Claimant { host, time }) => {
+                let note = format!(
+                    "a broker on host {host} began to take over at {time} and has not finished: it may drop the newest \
+                     records, if they were not acknowledged"
+                );
+                (table, Some(note))
+            }
+        };
+        bucket.shared.adopt(table);
+        Ok(Some((bucket, note)))
+    }
+
+    fn new(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
+        let BucketOptions { url, store, local, clock, cache_dir, cache_bytes, timeout, .. } = options;
+        let fail = |cause| BucketError { url: url.clone(), cause };
+        let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("bucket").enable_all().build();
+        let runtime = runtime.map_err(|error| fail(Cause::Failed(error.to_string())))?;
+        let cache = match Cache::create(local, &cache_dir) {
+            Ok(cache) => Arc::new(cache),
+            Err(error) => {
+                runtime.shutdown_background();
+                return Err(fail(Cause::Cache(format!("{}: {error}", cache_dir.display()))));
+            }
+        };
+        let wake = Arc::new(Notify::new());
+        let shared = Shared {
+            lasting: Requests::new(store.clone(), clock.clone(), Patience::Until(timeout)),
+            brief: Requests::new(store, clock.clone(), Patience::Brief),
+            files: Mutex::new(Files::of(&Table::default(), &cache, wake.clone())),
+            runtime: runtime.handle().clone(),
+            tasks: Shutdown::new(),
+            table: Arc::default(),
+            round: Arc::default(),
+            before_round: OnceLock::new(),
+            progress: watch::Sender::default(),
+            url,
+            clock,
+            cache,
+            cache_bytes,
+            wake,
+        };
+        Ok(Arc::new(Bucket { shared: Arc::new(shared), runtime: Mutex::new(Some(runtime)) }))
+    }
+
+    /// Returns the URL of the data dir, with which the paths of its files begin.
+    pub fn root(&self) -> &Path {
+        Path::new(&self.shared.url)
+    }
+
+    /// Returns a path on the local disk for files that are removed with the cache.
+    pub fn scratch(&self) -> PathBuf {
+        self.shared.cache.dir.join("scratch")
+    }
+
+    /// Returns the error of the store, while the requests of rounds fail.
+    pub fn trouble(&self) -> Option<String> {
+        self.shared.lasting.trouble()
+    }
+
+    /// Returns why the data dir has failed, if it has.
+    pub fn failure(&self) -> Option<BucketError> {
+        match &self.shared.progress.borrow().ended {
+            Some(Err(cause)) if *cause != Cause::Closed => Some(self.shared.error(cause.clone())),
+            _ => None,
+        }
+    }
+
+    /// Waits until the data dir has failed, and returns why; `None` if it is closed or killed first.
+    pub fn failed(&self) -> impl Future<Output = Option<BucketError>> + Send + use<> {
+        let ended = self.ended();
+        async move { ended.await.err().filter(|error| error.cause != Cause::Closed) }
+    }
+
+    /// Waits until there are no more rounds. Returns the error, unless the data dir was closed.
+    fn ended(&self) -> impl Future<Output = Result<(), BucketError>> + Send + use<> {
+        let (shared, mut progress) = (self.shared.clone(), self.shared.progress.subscribe());
+        async move {
+            let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|it| it.ended.clone());
+            ended.ok().flatten().unwrap_or(Err(Cause::Closed)).map_err(|cause| shared.error(cause))
+        }
+    }
+
+    /// Stores all changes, and removes the cache.
+    ///
+    /// # Errors
+    /// The last round was not confirmed.
+    pub async fn close(&self) -> Result<(), BucketError> {
+        self.shared.files.lock().close();
+        let ended = self.ended().await;
+        self.kill();
+        ended
+    }
+
+    /// As [`Bucket::close`], but blocks.
+    ///
+    /// # Errors
+    /// The last round was not confirmed.
+    pub fn close_blocking(&self) -> Result<(), BucketError> {
+        self.shared.files.lock().close();
+        let ended = self.shared.wait(self.ended()).unwrap_or_else(|_| Err(self.shared.error(Cause::Closed)));
+        self.kill();
+        ended
+    }
+
+    /// Ends all requests and removes the cache, as the loss of the machine would.
+    pub fn kill(&self) {
+        let Some(runtime) = self.runtime.lock().take() else { return };
+        if self.shared.cache.is_inherited() {
+            // Its threads and its folder belong to the parent process.
+            return std::mem::forget(runtime);
+        }
+        self.shared.end(Err(Cause::Closed));
+        let tasks = self.shared.tasks.clone();
+        // The tasks end first, because one that has waited in place would go on without the timers of its runtime.
+        std::thread::spawn(move || runtime.block_on(tasks.abort()));
+        in_place(|| self.shared.cache.remove());
+    }
+}
+
+impl Drop for Bucket {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Remote for Bucket {
+    fn hurry(&self) {
+        self.shared.files.lock().need_round(self.shared.clock.monotonic());
+    }
+
+    fn stored(&self) -> BoxFuture<'static, io::Result<()>> {
+        let shared = self.shared.clone();
+        let round = shared.files.lock().need_round(shared.clock.monotonic());
+        Box::pin(async move { shared.until(|progress| progress.confirmed >= round).await })
+    }
+
+    fn before_each_round(&self, before: BeforeRound) {
+        // Only the first call counts.
+        let _ = self.shared.before_round.set(before);
+    }
+
+    fn is_behind(&self) -> bool {
+        self.shared.files.lock().unstored_bytes() > MAX_UNSTORED
+    }
+}
+
+impl Shared {
+    pub(crate) fn error(&self, cause: Cause) -> BucketError {
+        BucketError { url: self.url.clone(), cause }
+    }
+
+    /// Records that there will be no more rounds. Only the first call counts.
+    pub(crate) fn end(&self, ended: Result<(), Cause>) {
+        self.progress.send_modify(|progress| {
+            progress.ended.get_or_insert(ended);
+        });
+    }
+
+    /// Returns an error if there will be no more rounds.
+    pub(crate) fn check_open(&self) -> Result<(), BucketError> {
+        match &self.progress.borrow().ended {
+            None => Ok(()),
+            Some(ended) => Err(self.error(ended.clone().err().unwrap_or(Cause::Closed))),
+        }
+    }
+
+    /// Waits until a condition holds after a round.
+    async fn until(&self, holds: impl Fn(&Progress) -> bool) -> io::Result<()> {
+        let mut progress = self.progress.subscribe();
+        let waiting = progress.wait_for(|progress| holds(progress) || progress.ended.is_some());
+        if waiting.await.is_ok_and(|progress| holds(&progress)) { Ok(()) } else { Ok(self.check_open()?) }
+    }
+
+    /// Blocks while too many bytes are not stored.
+    pub(crate) fn wait_for_room(self: &Arc<Self>) -> io::Result<()> {
+        loop {
+            let round = {
+                let mut files = self.files.lock();
+                if files.unstored_bytes() <= MAX_UNSTORED_COPIES {
+                    return Ok(());
+                }
+                if files.bytes_in_round > 0 { files.rounds } else { files.need_round(self.clock.monotonic()) }
+            };
+            let shared = self.clone();
+            self.wait(async move { shared.until(|progress| progress.confirmed >= round).await })??;
+        }
+    }
+
+    /// Runs `work` on the threads of the data dir, and blocks until it is done.
+    pub(crate) fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+        if self.cache.is_inherited() {
+            return Err(io::Error::other(format!(
+                "{} was opened before this process was forked: open it again",
+                self.url
+            )));
+        }
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let entered = self.runtime.enter();
+        self.tasks.spawn(async move { drop(sender.send(work.await)) });
+        drop(entered);
+        in_place(|| receiver.recv()).map_err(|_| self.error(Cause::Closed).into())
+    }
+
+    fn run_step<T: Send + 'static>(
+        &self,
+        step: impl Future<Output = Result<T, Cause>> + Send + 'static,
+    ) -> Result<T, BucketError> {
+        self.wait(step).unwrap_or(Err(Cause::Closed)).map_err(|cause| self.error(cause))
+    }
+
+    /// Makes a loaded table the state of the data dir.
+    fn adopt(&self, table: Table) {
+        *self.files.lock() = Files::of(&table, &self.cache, self.wake.clone());
+        *self.table.lock() = table;
+    }
+
+    /// Claims an epoch, loads the state, stores it as the first checkpoint, and starts the rounds.
+    async fn start(self: Arc<Self>, pace: Pace) -> Result<(), Cause> {
+        let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
+        let claim = Claim::take(&self.brief, bytes).await?;
+        if let Some(loaded) = claim.load(&self.brief).await? {
+            if !loaded.is_closed
+                && let Some(Claimant { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
+            {
+                let url = &self.url;
+                tracing::warn!(
+                    "the broker that started on host {host} at {time} has not closed {url}: it ends if it runs"
+                );
+            }
+            self.adopt(loaded.table);
+        }
+        let mut writer = Writer::new(claim.clone(), self.table.clone(), LIMITS);
+        writer.round(&self.brief, Noted::default(), &|_, _| Ok(Bytes::new())).await?;
+        let chunks = self.table.lock().chunks();
+        self.tasks.spawn(self.clone().run(claim, writer, chunks, pace));
+        Ok(())
+    }
+
+    /// Reads the state. Repeats that while a checkpoint is being replaced, or a start has not written its first one.
+    async fn read_state(self: Arc<Self>) -> Result<Reading, Cause> {
+        let deadline = self.clock.monotonic() + READER_WAITS.0;
+        loop {
+            match protocol::read(&self.brief).await {
+                Ok(Reading::Uncertain(..)) | Err(Cause::Damaged(_)) if self.clock.monotonic() < deadline => {}
+                reading => return reading,
+            }
+            self.clock.sleep(READER_WAITS.1).await;
+        }
+    }
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// Opens the data dir at a URL to read its topics, also while a broker writes it. Returns `None` if there is none.
+///
+/// # Errors
+/// [`StorageError::Io`] if the data dir cannot be read.
+pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, StorageError> {
+    if !bucket::is_url(url) {
+        return Ok(None);
+    }
+    let url = url.trim_end_matches('/');
+    let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
+    let (defaults, _) = Values::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
+    let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());
+    // The caller reads the URL as a store of remote segments next, and reports this error as such.
+    let Ok(options) = options else { return Ok(None) };
+    let read = Bucket::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
+    let Some((bucket, note)) = read else { return Ok(None) };
+    Ok(Some(ReadOnlyDir::open(bucket, Path::new(url))?.with_note(note)))
+}

@@ -1,0 +1,213 @@
+//! The names and lengths of the files as the broker sees them, and what has changed since the last round.
+//!
+//! Each change takes effect under one lock, and a round notes them under that lock. So a round has the data dir as of one
+//! moment, in which each write is whole or absent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use strandline_common::ids::Timestamp;
+use strandline_log::checkpoint::RECOVERY_POINT;
+use strandline_log::dir::LOCK;
+use tokio::sync::Notify;
+
+use crate::cache::{Cache, Inode};
+use crate::pace::Pending;
+use crate::plan::{Noted, NotedFile};
+use crate::table::{Entry, FileId, Table};
+
+/// What a name stands for.
+#[derive(Debug, Clone)]
+pub(crate) enum Node {
+    Folder,
+    File(Arc<Inode>),
+}
+
+/// Returns whether a file with this name belongs in the store. The others describe only this machine, or are unfinished.
+pub(crate) fn is_stored(name: &str) -> bool {
+    let file = name.rsplit('/').next().unwrap_or(name);
+    let is_local = [LOCK, RECOVERY_POINT].contains(&file)
+        || file.ends_with(".tmp")
+        || file.starts_with(".disk-")
+        || file.starts_with("object-store-cache.");
+    !is_local
+}
+
+/// The files and folders of a data dir. The name of the data dir itself is empty.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) names: BTreeMap<String, Node>,
+    changed_names: BTreeSet<String>,
+    grown: BTreeMap<FileId, Arc<Inode>>,
+    last_id: FileId,
+    pub(crate) pending: Pending,
+    /// How many rounds have begun.
+    pub(crate) rounds: u64,
+    /// The bytes of the round that runs.
+    pub(crate) bytes_in_round: u64,
+    /// Whether the next round is the last one.
+    pub(crate) is_closing: bool,
+    /// Notified when the next round may be due earlier.
+    wake: Arc<Notify>,
+}
+
+impl Files {
+    /// Returns the files of a table. None is on the local disk.
+    pub(crate) fn of(table: &Table, cache: &Arc<Cache>, wake: Arc<Notify>) -> Files {
+        let node = |entry: &Entry| match entry {
+            Entry::Folder => Some(Node::Folder),
+            Entry::File(id) => table.files.get(id).map(|file| Node::File(Inode::stored(cache, *id, file))),
+        };
+        Files {
+            names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),
+            changed_names: BTreeSet::new(),
+            grown: BTreeMap::new(),
+            last_id: table.files.keys().max().copied().unwrap_or(0),
+            pending: Pending::default(),
+            rounds: 0,
+            bytes_in_round: 0,
+            is_closing: false,
+            wake,
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Node> {
+        if name.is_empty() { Some(&Node::Folder) } else { self.names.get(name) }
+    }
+
+    /// Returns everything in a folder and below it, with the rest of each name.
+    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
+        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
+    }
+
+    /// Returns how many bytes are not in the store yet.
+    pub(crate) fn unstored_bytes(&self) -> u64 {
+        self.pending.bytes + self.bytes_in_round
+    }
+
+    /// Checks that the folder of a new name exists.
+    pub(crate) fn check_parent(&self, name: &str) -> io::Result<()> {
+        match self.get(name.rsplit_once('/').map_or("", |(parent, _)| parent)) {
+            Some(Node::Folder) => Ok(()),
+            Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            None => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    pub(crate) fn next_id(&mut self) -> FileId {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Gives a name to a node that has none. Returns the node that had this name.
+    pub(crate) fn insert(&mut self, name: &str, node: Node, now: Duration) -> Option<Node> {
+        let replaced = self.remove(name, now);
+        match &node {
+            Node::Folder => self.name_changed(name, 0, now),
+            Node::File(inode) if is_stored(name) => {
+                inode.has_stored_name.store(true, Relaxed);
+                // A file is counted when it first gets such a name, and then as it grows.
+                let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
+                self.name_changed(name, bytes, now);
+            }
+            Node::File(_) => {}
+        }
+        self.names.insert(name.to_owned(), node);
+        replaced
+    }
+
+    /// Takes the name from a node, and returns the node.
+    pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<Node> {
+        let node = self.names.remove(name)?;
+        let was_stored = match &node {
+            Node::Folder => true,
+            Node::File(inode) => inode.has_stored_name.swap(false, Relaxed),
+        };
+        if was_stored {
+            self.name_changed(name, 0, now);
+        }
+        Some(node)
+    }
+
+    /// Takes the names from a node and all below it. Returns the nodes, with what followed `name` in their names.
+    pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, Node)> {
+        let mut ends = vec![String::new()];
+        ends.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
+        let remove = |end: String| self.remove(&format!("{name}{end}"), now).map(|node| (end, node));
+        ends.into_iter().filter_map(remove).collect()
+    }
+
+    /// Records that a file was written, and has `len` bytes.
+    pub(crate) fn written(&mut self, inode: &Arc<Inode>, len: u64, modified: Timestamp, now: Duration) {
+        let before = inode.len.swap(len, Relaxed);
+        inode.modified.store(modified, Relaxed);
+        if inode.has_stored_name.load(Relaxed) {
+            self.grown.entry(inode.id()).or_insert_with(|| inode.clone());
+            self.changed(len.saturating_sub(before), now);
+        }
+    }
+
+    /// Records that bytes of a file were replaced or cut off. The store gets it as a new file.
+    pub(crate) fn rewritten(&mut self, inode: &Arc<Inode>, now: Duration) {
+        self.grown.remove(&inode.id());
+        inode.id.store(self.next_id(), Relaxed);
+        inode.stored_len.store(0, Relaxed);
+        let is_it = |node: &Node| matches!(node, Node::File(other) if Arc::ptr_eq(other, inode));
+        if let Some(name) = self.names.iter().find(|(_, node)| is_it(node)).map(|(name, _)| name.clone()) {
+            self.name_changed(&name, inode.len(), now);
+        }
+    }
+
+    fn name_changed(&mut self, name: &str, bytes: u64, now: Duration) {
+        self.changed_names.insert(name.to_owned());
+        self.changed(bytes, now);
+    }
+
+    fn changed(&mut self, bytes: u64, now: Duration) {
+        if self.pending.change(bytes, now) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Records that a request waits for the next round, and returns the number of that round.
+    pub(crate) fn need_round(&mut self, now: Duration) -> u64 {
+        if self.pending.need(now) {
+            self.wake.notify_one();
+        }
+        self.rounds + 1
+    }
+
+    /// Makes the next round the last one. It begins at once.
+    pub(crate) fn close(&mut self) {
+        self.is_closing = true;
+        self.wake.notify_one();
+    }
+
+    /// Begins a round. Returns what has changed, and the files in it.
+    pub(crate) fn note(&mut self) -> (Noted, BTreeMap<FileId, Arc<Inode>>) {
+        let mut inodes = std::mem::take(&mut self.grown);
+        inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
+        let mut names = Vec::with_capacity(self.changed_names.len());
+        for name in std::mem::take(&mut self.changed_names) {
+            let entry = match self.names.get(&name) {
+                Some(Node::Folder) => Some(Entry::Folder),
+                Some(Node::File(inode)) if is_stored(&name) => {
+                    inodes.insert(inode.id(), inode.clone());
+                    Some(Entry::File(inode.id()))
+                }
+                Some(Node::File(_)) | None => None,
+            };
+            names.push((name, entry));
+        }
+        let noted = |inode: &Arc<Inode>| NotedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
+        self.bytes_in_round = std::mem::take(&mut self.pending).bytes;
+        self.rounds += 1;
+        (Noted { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
+    }
+}

@@ -1,0 +1,237 @@
+//! The bytes of claims and of the journal's objects. A chunk has only the bytes of its file.
+//!
+//! ```text
+//! a claim            {"version":1,"id":"MkU3OEVBNTcwNTJENDM2Qg","host":"web-2","time":1767225600000}
+//!
+//! a journal object   "SLBJ" | version u16 | epoch u64 | number u64 | closed u8 | change ... | CRC-32C of all before, u32
+//! a change           1 | name                                                          the name is removed
+//!                    2 | name                                                          the name is a folder
+//!                    3 | name | file u64                                               the name is this file
+//!                    4 | file u64 | modified i64 | length u32 | bytes                  the file's tail grows
+//!                    5 | file u64 | modified i64 | epoch u64 | number u64 | length u32 | CRC-32C u32    a chunk
+//! a name             length u32 | UTF-8
+//! ```
+//! Numbers are big-endian. The changes of a checkpoint apply to an empty table. `closed` is 1 in the last object of a broker
+//! that has closed the data dir.
+//!
+//! Crash: an object is whole or absent. A round writes its chunks before the journal object that names them.
+
+use bytes::{Buf, BufMut, Bytes, TryGetError};
+use serde_json::{Value, json};
+use strandline_common::datetime;
+use strandline_common::ids::Timestamp;
+
+use crate::error::Cause;
+use crate::names::{ChunkName, JournalName, Object};
+use crate::table::{Change, Chunk, Entry};
+
+const MAGIC: &[u8] = b"SLBJ";
+const VERSION: u16 = 1;
+
+/// Who has claimed an epoch, as text for messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Claimant {
+    pub(crate) host: String,
+    pub(crate) time: String,
+}
+
+/// Returns the bytes of a claim. The id must be random, because a start recognizes its own claim by its bytes.
+pub(crate) fn encode_claim(id: &str, host: &str, time: Timestamp) -> Bytes {
+    json!({"version": VERSION, "id": id, "host": host, "time": time}).to_string().into()
+}
+
+/// Reads a claim. Any bytes claim their epoch.
+pub(crate) fn decode_claim(bytes: &[u8]) -> Claimant {
+    let claim: Value = serde_json::from_slice(bytes).unwrap_or_default();
+    let host = claim["host"].as_str().unwrap_or("(unknown)").to_owned();
+    let time = claim["time"].as_i64().map_or_else(|| "an unknown time".to_owned(), datetime::show);
+    Claimant { host, time }
+}
+
+/// The content of a journal object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) is_closed: bool,
+    pub(crate) changes: Vec<Change>,
+}
+
+/// Returns the bytes of a journal object.
+pub(crate) fn encode(name: JournalName, is_closed: bool, changes: &[Change]) -> Bytes {
+    let mut out = MAGIC.to_vec();
+    out.put_u16(VERSION);
+    out.put_u64(name.epoch);
+    out.put_u64(name.number);
+    out.put_u8(is_closed.into());
+    for change in changes {
+        put_change(&mut out, change);
+    }
+    let crc = crc32c::crc32c(&out);
+    out.put_u32(crc);
+    out.into()
+}
+
+fn put_change(out: &mut Vec<u8>, change: &Change) {
+    match change {
+        Change::Name(name, None) => {
+            out.put_u8(1);
+            put_sized(out, name.as_bytes());
+        }
+        Change::Name(name, Some(Entry::Folder)) => {
+            out.put_u8(2);
+            put_sized(out, name.as_bytes());
+        }
+        Change::Name(name, Some(Entry::File(id))) => {
+            out.put_u8(3);
+            put_sized(out, name.as_bytes());
+            out.put_u64(*id);
+        }
+        Change::Bytes(id, modified, bytes) => {
+            out.put_u8(4);
+            out.put_u64(*id);
+            out.put_i64(*modified);
+            put_sized(out, bytes);
+        }
+        Change::Chunk(id, modified, chunk) => {
+            out.put_u8(5);
+            out.put_u64(*id);
+            out.put_i64(*modified);
+            out.put_u64(chunk.name.epoch);
+            out.put_u64(chunk.name.number);
+            out.put_u32(chunk.len);
+            out.put_u32(chunk.crc);
+        }
+    }
+}
+
+fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+    // The tail of a file is smaller than the journal between two checkpoints.
+    out.put_u32(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+/// Reads a journal object.
+pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<Content, Cause> {
+    let object = Object::Journal(name);
+    let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
+        return Err(Cause::Damaged(format!("{object} is no journal object")));
+    };
+    if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+        return Err(Cause::Damaged(format!("{object} has a wrong CRC")));
+    }
+    bytes.truncate(body.len());
+    bytes.advance(MAGIC.len());
+    match bytes.try_get_u16() {
+        Ok(version) if version > VERSION => Err(Cause::TooNew { object: object.to_string(), version }),
+        _ => get_content(name, bytes).map_err(|Invalid| Cause::Damaged(format!("{object} has invalid content"))),
+    }
+}
+
+/// The bytes do not follow the format.
+struct Invalid;
+
+impl From<TryGetError> for Invalid {
+    fn from(_: TryGetError) -> Invalid {
+        Invalid
+    }
+}
+
+fn get_content(name: JournalName, mut bytes: Bytes) -> Result<Content, Invalid> {
+    if bytes.try_get_u64()? != name.epoch || bytes.try_get_u64()? != name.number {
+        return Err(Invalid);
+    }
+    let is_closed = bytes.try_get_u8()? == 1;
+    let mut changes = Vec::new();
+    while bytes.has_remaining() {
+        changes.push(get_change(&mut bytes)?);
+    }
+    Ok(Content { is_closed, changes })
+}
+
+fn get_change(bytes: &mut Bytes) -> Result<Change, Invalid> {
+    Ok(match bytes.try_get_u8()? {
+        1 => Change::Name(get_name(bytes)?, None),
+        2 => Change::Name(get_name(bytes)?, Some(Entry::Folder)),
+        3 => Change::Name(get_name(bytes)?, Some(Entry::File(bytes.try_get_u64()?))),
+        4 => Change::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
+        5 => Change::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
+        _ => return Err(Invalid),
+    })
+}
+
+fn get_chunk(bytes: &mut Bytes) -> Result<Chunk, Invalid> {
+    let name = ChunkName { epoch: bytes.try_get_u64()?, number: bytes.try_get_u64()? };
+    Ok(Chunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
+}
+
+fn get_sized(bytes: &mut Bytes) -> Result<Bytes, Invalid> {
+    let len = bytes.try_get_u32()? as usize;
+    if len > bytes.len() { Err(Invalid) } else { Ok(bytes.split_to(len)) }
+}
+
+fn get_name(bytes: &mut Bytes) -> Result<String, Invalid> {
+    let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| Invalid)?;
+    // A copy of the data dir must not write outside its folder.
+    let is_inside = name.split(['/', '\\']).all(|part| !["", ".", ".."].contains(&part));
+    if is_inside { Ok(name) } else { Err(Invalid) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NAME: JournalName = JournalName { epoch: 3, number: 7, is_checkpoint: false };
+
+    fn change() -> impl Strategy<Value = Change> {
+        let entry =
+            prop_oneof![Just(None), Just(Some(Entry::Folder)), any::<u64>().prop_map(|id| Some(Entry::File(id)))];
+        let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| Chunk {
+            name: ChunkName { epoch, number },
+            len,
+            crc,
+        });
+        prop_oneof![
+            ("[a-zé]{1,9}(/[0-9a-z]{1,9})?", entry).prop_map(|(name, entry)| Change::Name(name, entry)),
+            any::<(u64, i64, Vec<u8>)>().prop_map(|(id, time, bytes)| Change::Bytes(id, time, bytes.into())),
+            (any::<(u64, i64)>(), chunk).prop_map(|((id, time), chunk)| Change::Chunk(id, time, chunk)),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn an_object_reads_back_and_no_other_byte_goes_unnoticed(
+            changes in prop::collection::vec(change(), 0..8), is_closed: bool, at: usize, flip in 1..=255_u8,
+        ) {
+            let bytes = encode(NAME, is_closed, &changes);
+            prop_assert_eq!(decode(NAME, bytes.clone()), Ok(Content { is_closed, changes }));
+            let at = at % bytes.len();
+            prop_assert!(decode(NAME, bytes.slice(..at)).is_err());
+            let other_name = JournalName { number: 8, ..NAME };
+            prop_assert!(decode(other_name, bytes.clone()).is_err());
+            let mut damaged = bytes.to_vec();
+            damaged[at] ^= flip;
+            prop_assert!(matches!(decode(NAME, damaged.into()), Err(Cause::Damaged(_))));
+        }
+
+        #[test]
+        fn any_content_is_read_without_a_panic(content: Vec<u8>) {
+            let header = encode(NAME, false, &[]);
+            let bytes = [&header[MAGIC.len() + 2..header.len() - 4], &content].concat();
+            let _ = get_content(NAME, bytes.into());
+        }
+    }
+
+    #[test]
+    fn a_later_version_is_refused_as_such() {
+        let mut bytes = b"SLBJ\0\x02anything".to_vec();
+        bytes.put_u32(crc32c::crc32c(&bytes));
+        assert!(matches!(decode(NAME, bytes.into()), Err(Cause::TooNew { version: 2, .. })));
+    }
+
+    #[test]
+    fn a_name_outside_the_data_dir_is_refused() {
+        let bytes = encode(NAME, false, &[Change::Name("a/../../b".to_owned(), Some(Entry::Folder))]);
+        assert!(matches!(decode(NAME, bytes), Err(Cause::Damaged(_))));
+    }
+}

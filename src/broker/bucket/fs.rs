@@ -1,0 +1,374 @@
+//! The data dir as a file system. Its paths begin with its URL, and all other paths are those of the local file system.
+//!
+//! Names, lengths and times are in memory, so only reading and writing a file may wait for the store. Nothing is synced, and
+//! no file has a second name.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use strandline_log::fs::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, Remote, Stat, Volume};
+
+use crate::bucket::{Bucket, Shared};
+use crate::cache::Inode;
+use crate::files::{Node, is_stored};
+
+/// The largest file that is compared with the one that it replaces.
+const MAX_COMPARED: u64 = 4 << 20;
+
+impl Bucket {
+    /// Returns the name of a path in the data dir; `None` for a path outside.
+    fn name(&self, path: &Path) -> Option<String> {
+        let inside = path.strip_prefix(&self.shared.url).ok()?;
+        Some(inside.iter().map(|part| part.to_string_lossy()).collect::<Vec<_>>().join("/"))
+    }
+
+    fn local(&self) -> &dyn FileSystem {
+        self.shared.cache.fs.as_ref()
+    }
+
+    fn open_inside(&self, name: String, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let shared = &self.shared;
+        let mut files = shared.files.lock();
+        let inode = match (files.get(&name), mode) {
+            (Some(Node::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(Node::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
+            (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
+            (_, OpenMode::Create | OpenMode::Fresh) => {
+                files.check_parent(&name)?;
+                let inode = Inode::empty(&shared.cache, files.next_id(), shared.clock.now());
+                files.insert(&name, Node::File(inode.clone()), shared.clock.monotonic());
+                inode
+            }
+        };
+        drop(files);
+        Ok(Arc::new(BucketFile { user: User::of(shared, inode, name), mode }))
+    }
+
+    fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
+        let shared = &self.shared;
+        let changes_nothing = !is_stored(from) && is_stored(to) && self.has_same_bytes(from, to);
+        let now = shared.clock.monotonic();
+        let mut files = shared.files.lock();
+        files.check_parent(to)?;
+        match (files.get(from), files.get(to)) {
+            (None, _) => return Err(io::ErrorKind::NotFound.into()),
+            (Some(Node::File(_)), Some(Node::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(Node::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
+            // Its bytes may be only in the store, from which they would be deleted.
+            (Some(Node::File(_)), _) if is_stored(from) && !is_stored(to) => {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+            _ => {}
+        }
+        let moved = files.remove_tree(from, now);
+        if changes_nothing {
+            return Ok(());
+        }
+        let replaced: Vec<_> =
+            moved.into_iter().map(|(end, node)| files.insert(&format!("{to}{end}"), node, now)).collect();
+        // Their copies are removed from the disk without the lock.
+        drop(files);
+        drop(replaced);
+        Ok(())
+    }
+
+    /// Returns whether two small files on the local disk are equal. So a checkpoint file of an idle broker is no change.
+    fn has_same_bytes(&self, one: &str, other: &str) -> bool {
+        let cached = |name: &str| match self.shared.files.lock().get(name) {
+            Some(Node::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
+                Some(inode.clone())
+            }
+            _ => None,
+        };
+        let read = |inode: &Inode, name| self.shared.read(inode, name, 0..inode.len()).ok();
+        match (cached(one), cached(other)) {
+            (Some(first), Some(second)) if first.len() == second.len() => {
+                read(&first, one).is_some_and(|bytes| Some(bytes) == read(&second, other))
+            }
+            _ => false,
+        }
+    }
+}
+
+impl FileSystem for Bucket {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        match self.name(path) {
+            Some(name) => self.open_inside(name, mode),
+            None => self.local().open(path, mode),
+        }
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+        let Some(name) = self.name(dir) else { return self.local().list(dir) };
+        let files = self.shared.files.lock();
+        match files.get(&name) {
+            Some(Node::Folder) => {}
+            Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+            None => return Err(io::ErrorKind::NotFound.into()),
+        }
+        let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
+        Ok(children.map(|(rest, node)| Entry { name: rest.to_owned(), is_dir: matches!(node, Node::Folder) }).collect())
+    }
+
+    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+        let Some(name) = self.name(path) else { return self.local().stat(path) };
+        let stat = |node: &Node| match node {
+            Node::Folder => Stat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
+            Node::File(inode) => {
+                let id = (u64::MAX, Arc::as_ptr(inode).addr() as u64);
+                Stat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
+            }
+        };
+        Ok(self.shared.files.lock().get(&name).map(stat))
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let Some(name) = self.name(dir) else { return self.local().create_dir_all(dir) };
+        let mut files = self.shared.files.lock();
+        for end in name.match_indices('/').map(|(end, _)| end).chain([name.len()]) {
+            match files.get(&name[..end]) {
+                Some(Node::Folder) => {}
+                Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+                None => drop(files.insert(&name[..end], Node::Folder, self.shared.clock.monotonic())),
+            }
+        }
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match (self.name(from), self.name(to)) {
+            (Some(from), Some(to)) => self.rename_inside(&from, &to),
+            (None, None) => self.local().rename(from, to),
+            _ => Err(io::ErrorKind::CrossesDevices.into()),
+        }
+    }
+
+    fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
+        match self.name(file).or(self.name(name)) {
+            Some(_) => Err(io::ErrorKind::Unsupported.into()),
+            None => self.local().reflink(file, name),
+        }
+    }
+
+    fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
+        match self.name(file).or(self.name(name)) {
+            Some(_) => Err(io::ErrorKind::Unsupported.into()),
+            None => self.local().link(file, name),
+        }
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let Some(name) = self.name(path) else { return self.local().remove_file(path) };
+        let mut files = self.shared.files.lock();
+        if let Some(Node::Folder) = files.get(&name) {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
+        let removed = files.remove(&name, self.shared.clock.monotonic());
+        drop(files);
+        removed.map(drop).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let Some(name) = self.name(dir) else { return self.local().remove_dir_all(dir) };
+        let removed = self.shared.files.lock().remove_tree(&name, self.shared.clock.monotonic());
+        if removed.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.name(dir).map_or_else(|| self.local().sync_dir(dir), |_| Ok(()))
+    }
+
+    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+        self.local().volume(if self.name(dir).is_some() { &self.shared.cache.dir } else { dir })
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        let Some(name) = self.name(path) else { return self.local().lock(path) };
+        self.open_inside(name, OpenMode::Create)?;
+        Ok(Box::new(Claimed))
+    }
+
+    fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
+        self.name(path).map_or_else(|| self.local().lock_holder(path), |_| Ok(None))
+    }
+
+    fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        self.name(path).map_or_else(|| self.local().read_link(path), |_| Ok(None))
+    }
+
+    fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
+        self.name(path).map_or_else(|| self.local().set_access(path, like), |_| Ok(()))
+    }
+
+    fn remote(&self) -> Option<&dyn Remote> {
+        Some(self)
+    }
+}
+
+/// A lock in the data dir. It does nothing, because the claim excludes other brokers.
+#[derive(Debug)]
+struct Claimed;
+
+impl FileLock for Claimed {
+    fn set_holder(&self, _text: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_volume(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Returns bytes that a file has.
+    pub(crate) fn read(self: &Arc<Self>, inode: &Inode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        if bytes.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let file = self.with_copy(inode, name, |copy| copy.file().cloned())?;
+        if file.read_at(range.start, &mut bytes)? < bytes.len() {
+            return Err(io::Error::other(format!("the copy of {name} ends before byte {}", range.end)));
+        }
+        Ok(bytes.into())
+    }
+}
+
+/// A handle or a map of a file. It does not keep the copy on the disk, but loads it again.
+#[derive(Debug)]
+struct User {
+    shared: Arc<Shared>,
+    inode: Arc<Inode>,
+    /// The name by which the file was opened.
+    name: String,
+}
+
+impl User {
+    fn of(shared: &Arc<Shared>, inode: Arc<Inode>, name: String) -> User {
+        inode.users.fetch_add(1, Relaxed);
+        User { shared: shared.clone(), inode, name }
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        self.inode.users.fetch_sub(1, Relaxed);
+        self.inode.close_if_unused();
+    }
+}
+
+#[derive(Debug)]
+struct BucketFile {
+    user: User,
+    mode: OpenMode,
+}
+
+impl BucketFile {
+    /// Runs `write`, which changes the bytes from `position` on, and leaves the file with the length that `len` returns for
+    /// its earlier one.
+    fn change(
+        &self,
+        position: u64,
+        len: impl FnOnce(u64) -> u64,
+        write: impl FnOnce(&dyn File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let User { shared, inode, name } = &self.user;
+        if self.mode == OpenMode::Read {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        let has_stored_name = inode.has_stored_name.load(Relaxed);
+        // Compaction and restores write new files as fast as the disk takes them. Producers wait for their rounds.
+        if has_stored_name && self.mode == OpenMode::Fresh {
+            shared.wait_for_room()?;
+        }
+        let rewrites = has_stored_name && position < inode.len();
+        let _no_round = rewrites.then(|| shared.wait(shared.round.clone().lock_owned())).transpose()?;
+        shared.with_copy(inode, name, |copy| {
+            let written = write(copy.file()?.as_ref());
+            let len = if written.is_ok() { len(inode.len()) } else { inode.len() };
+            copy.resized(len);
+            let now = shared.clock.monotonic();
+            let mut files = shared.files.lock();
+            if written.is_ok() {
+                files.written(inode, len, shared.clock.now(), now);
+            }
+            if rewrites {
+                files.rewritten(inode, now);
+            }
+            written
+        })
+    }
+}
+
+impl File for BucketFile {
+    fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        match parts.iter().map(|part| part.len() as u64).sum::<u64>() {
+            0 => Ok(()),
+            size => self.change(position, |len| len.max(position + size), |file| file.write_at(position, parts)),
+        }
+    }
+
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let User { shared, inode, name } = &self.user;
+        let len = inode.len().saturating_sub(position).min(buffer.len() as u64) as usize;
+        if len == 0 {
+            return Ok(0);
+        }
+        shared.with_copy(inode, name, |copy| copy.file().cloned())?.read_at(position, &mut buffer[..len])
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.user.inode.len())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        // The rest of a failed write does not count for the length, and is overwritten by the next one.
+        if len == self.user.inode.len() { Ok(()) } else { self.change(len, |_| len, |file| file.set_len(len)) }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+        let User { shared, inode, name } = &self.user;
+        let map = BucketMap { user: User::of(shared, inode.clone(), name.clone()), len };
+        map.local()?;
+        Ok(Arc::new(map))
+    }
+}
+
+#[derive(Debug)]
+struct BucketMap {
+    user: User,
+    len: u64,
+}
+
+impl BucketMap {
+    fn local(&self) -> io::Result<Arc<dyn Map>> {
+        let User { shared, inode, name } = &self.user;
+        shared.with_copy(inode, name, |copy| copy.map(self.len).cloned())
+    }
+}
+
+impl Map for BucketMap {
+    fn len(&self) -> u64 {
+        self.len
+    }
+
+    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.local()?.slice(start, len)
+    }
+
+    fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.local()?.glance(start, len)
+    }
+
+    fn kept(&self) -> Option<Kept> {
+        self.user.inode.copy.lock().as_mut()?.map(self.len).ok()?.kept()
+    }
+}

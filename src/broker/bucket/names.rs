@@ -1,0 +1,100 @@
+//! The names of the objects.
+//!
+//! ```text
+//! writers/0000000003                          a claim: one for each start, whose epoch is 3. It is never deleted
+//! journal/0000000003-0000000000.checkpoint    the whole table. Number 0 of an epoch is always a checkpoint
+//! journal/0000000003-0000000001.changes       what has changed in one round
+//! chunks/0000000003-0000000017                at most 8 MiB of one file
+//! store/                                      remote segments and Iceberg tables, which this crate leaves alone
+//! ```
+//! A name is never used for other bytes, so any request can be repeated.
+
+use std::fmt;
+
+/// The number of a start. The first one has 1.
+pub(crate) type Epoch = u64;
+
+/// The name of an object in the journal. Later objects have greater names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct JournalName {
+    pub(crate) epoch: Epoch,
+    pub(crate) number: u64,
+    pub(crate) is_checkpoint: bool,
+}
+
+/// The name of a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChunkName {
+    pub(crate) epoch: Epoch,
+    pub(crate) number: u64,
+}
+
+/// The name of any object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Object {
+    Claim(Epoch),
+    Journal(JournalName),
+    Chunk(ChunkName),
+}
+
+/// The folders that are listed.
+pub(crate) const JOURNAL: &str = "journal";
+pub(crate) const CHUNKS: &str = "chunks";
+
+impl Object {
+    /// Returns the object with this name; `None` for a name of another form.
+    pub(crate) fn parse(text: &str) -> Option<Object> {
+        let (folder, name) = text.split_once('/')?;
+        let (name, suffix) = name.split_once('.').unwrap_or((name, ""));
+        let (epoch, number) = name.split_once('-').unwrap_or((name, "0"));
+        let epoch = epoch.parse().ok()?;
+        let number = number.parse().ok()?;
+        let object = match folder {
+            JOURNAL => Object::Journal(JournalName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
+            CHUNKS => Object::Chunk(ChunkName { epoch, number }),
+            _ => Object::Claim(epoch),
+        };
+        (object.to_string() == text).then_some(object)
+    }
+
+    /// Returns the epoch of the broker that wrote it.
+    pub(crate) fn epoch(self) -> Epoch {
+        match self {
+            Object::Claim(epoch) => epoch,
+            Object::Journal(name) => name.epoch,
+            Object::Chunk(name) => name.epoch,
+        }
+    }
+
+    pub(crate) fn is_checkpoint(self) -> bool {
+        matches!(self, Object::Journal(name) if name.is_checkpoint)
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Object::Claim(epoch) => write!(f, "writers/{epoch:010}"),
+            Object::Journal(JournalName { epoch, number, is_checkpoint }) => {
+                let suffix = if *is_checkpoint { "checkpoint" } else { "changes" };
+                write!(f, "{JOURNAL}/{epoch:010}-{number:010}.{suffix}")
+            }
+            Object::Chunk(ChunkName { epoch, number }) => write!(f, "{CHUNKS}/{epoch:010}-{number:010}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_of_the_exact_form_are_objects() {
+        for name in ["writers/0000000003", "journal/0000000003-0000000000.checkpoint", "chunks/0000000003-0000000017"] {
+            assert_eq!(Object::parse(name).unwrap().to_string(), name);
+        }
+        for name in ["chunks/3-17", "chunks/0000000003-0000000017.bak", "store/0000000003", "journal/notes.txt", ""] {
+            assert_eq!(Object::parse(name), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! When a round begins: a state machine without I/O. Times are those of a monotonic clock.
+//!
+//! Each round costs money. On average one begins per `bucket.journal.interval.ms`. Unused ones are saved, so that a short job
+//! never waits for the pace, and neither does a large round.
+
+use std::time::Duration;
+
+/// How many unused rounds are saved.
+const SAVED: u32 = 200;
+/// A round with this many bytes is due even if no request waits, and is not paced.
+const LARGE: u64 = 4 << 20;
+/// How long a change waits if no request waits for it.
+const UNAWAITED: Duration = Duration::from_secs(30);
+/// A round waits until no file has changed for this long, so that requests that were sent together share it,
+const QUIET: Duration = Duration::from_millis(3);
+/// but for no longer than this.
+const GATHERING: Duration = Duration::from_millis(25);
+
+/// What the next round will store.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Pending {
+    /// The times of the first and of the last change.
+    changed: Option<(Duration, Duration)>,
+    pub(crate) bytes: u64,
+    /// Since when a request waits for the round, or it is large.
+    needed: Option<Duration>,
+}
+
+impl Pending {
+    pub(crate) fn has_changes(&self) -> bool {
+        self.changed.is_some()
+    }
+
+    /// Records a change that adds this many bytes. Returns whether the round may be due earlier.
+    pub(crate) fn change(&mut self, bytes: u64, now: Duration) -> bool {
+        let is_first = self.changed.is_none();
+        let becomes_large = self.bytes < LARGE && self.bytes + bytes >= LARGE;
+        self.changed = Some((self.changed.map_or(now, |(first, _)| first), now));
+        self.bytes += bytes;
+        if becomes_large {
+            self.need(now);
+        }
+        is_first || becomes_large
+    }
+
+    /// Records that a request waits. Returns whether the round may be due earlier.
+    pub(crate) fn need(&mut self, now: Duration) -> bool {
+        let is_first = self.needed.is_none();
+        self.needed.get_or_insert(now);
+        is_first
+    }
+}
+
+/// The rounds that may begin.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    interval: Duration,
+    /// When all rounds so far are paid for, at one per interval.
+    paid_at: Duration,
+}
+
+impl Pace {
+    pub(crate) fn new(interval: Duration) -> Pace {
+        Pace { interval, paid_at: Duration::ZERO }
+    }
+
+    /// Returns when the next round is due; `None` if there is no reason for one. A round without changes sends no request.
+    pub(crate) fn due(&self, pending: &Pending) -> Option<Duration> {
+        let Some((first, last)) = pending.changed else { return pending.needed };
+        let gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
+        let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(SAVED - 1));
+        Some(if pending.bytes >= LARGE { gathered } else { gathered.max(allowed) })
+    }
+
+    /// Records that a round with changes begins.
+    pub(crate) fn begin(&mut self, now: Duration) {
+        let most = now.saturating_add(self.interval.saturating_mul(SAVED));
+        self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(most);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_millis(250);
+
+    /// Runs a round for a request at `now`, and returns when it begins.
+    fn round(pace: &mut Pace, bytes: u64, now: Duration) -> Duration {
+        let mut pending = Pending::default();
+        pending.change(bytes, now);
+        pending.need(now);
+        let begins = pace.due(&pending).unwrap();
+        pace.begin(begins);
+        begins
+    }
+
+    #[test]
+    fn small_writes_use_the_saved_rounds_and_then_one_per_interval() {
+        let mut pace = Pace::new(INTERVAL);
+        let mut now = Duration::ZERO;
+        for _ in 0..SAVED {
+            let begins = round(&mut pace, 1, now);
+            assert_eq!(begins, now + QUIET);
+            now = begins;
+        }
+        let mut rounds = 0;
+        while now < Duration::from_secs(3600) {
+            now = round(&mut pace, 1, now);
+            rounds += 1;
+        }
+        assert_eq!(rounds, 4 * 3600);
+        assert_eq!(round(&mut pace, LARGE, now), now + QUIET);
+    }
+
+    #[test]
+    fn large_rounds_leave_no_debt() {
+        let mut pace = Pace::new(INTERVAL);
+        let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut pace, LARGE, now));
+        assert!(round(&mut pace, 1, now) <= now + INTERVAL);
+    }
+
+    #[test]
+    fn a_change_without_a_request_is_stored_within_a_minute_and_nothing_else_is_due() {
+        let pace = Pace::new(INTERVAL);
+        let mut pending = Pending::default();
+        assert_eq!(pace.due(&pending), None);
+        for second in 0..20 {
+            pending.change(1, Duration::from_secs(second));
+        }
+        assert_eq!(pace.due(&pending), Some(UNAWAITED));
+    }
+
+    #[test]
+    fn changes_without_a_pause_delay_a_round_only_briefly() {
+        let mut pending = Pending::default();
+        pending.need(Duration::ZERO);
+        for millis in 0..100 {
+            pending.change(1, Duration::from_millis(millis));
+        }
+        assert_eq!(Pace::new(INTERVAL).due(&pending), Some(GATHERING));
+    }
+}

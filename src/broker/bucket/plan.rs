@@ -1,0 +1,146 @@
+//! Which bytes of a round go into its journal object, and which into chunks: a function without I/O.
+//!
+//! A request costs the same for any size, and a start reads the whole journal. So small writes share the journal object, and
+//! move into a chunk when they have added up. Each byte is kept once, and a chunk is never merged or rewritten.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use strandline_common::ids::Timestamp;
+
+use crate::table::{Entry, FileId, Table};
+
+/// The sizes in bytes, and the number of objects, by which rounds are planned.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// The largest chunk.
+    pub(crate) chunk: u64,
+    /// A file that has grown by this much in one round gets chunks at once.
+    pub(crate) growth: u64,
+    /// A checkpoint moves a tail of this size into a chunk,
+    pub(crate) tail: u64,
+    /// and one of this size if the file has not grown since the last checkpoint.
+    pub(crate) resting_tail: u64,
+    /// A round is a checkpoint after this many objects,
+    pub(crate) journal_objects: usize,
+    /// or if the journal would have this many bytes of files after the last checkpoint.
+    pub(crate) journal_bytes: u64,
+}
+
+pub(crate) const LIMITS: Limits = Limits {
+    chunk: 8 << 20,
+    growth: 1 << 20,
+    tail: 128 << 10,
+    resting_tail: 1 << 10,
+    journal_objects: 256,
+    journal_bytes: 32 << 20,
+};
+
+/// What has changed in the data dir between the last round and one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Noted {
+    /// The names that were set or removed.
+    pub(crate) names: Vec<(String, Option<Entry>)>,
+    /// The files that have grown or got a name.
+    pub(crate) files: Vec<NotedFile>,
+    /// Whether the data dir is closed after this round.
+    pub(crate) is_last: bool,
+}
+
+/// A file at that moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NotedFile {
+    pub(crate) id: FileId,
+    pub(crate) len: u64,
+    pub(crate) modified: Timestamp,
+}
+
+/// Bytes of a file that a round stores.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub(crate) file: FileId,
+    pub(crate) modified: Timestamp,
+    pub(crate) bytes: Range<u64>,
+    pub(crate) is_chunk: bool,
+}
+
+impl Piece {
+    pub(crate) fn len(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+}
+
+/// Returns the pieces of a round. Those of a file are in the order of its bytes.
+pub(crate) fn pieces(table: &Table, noted: &Noted, is_checkpoint: bool, limits: &Limits) -> Vec<Piece> {
+    let mut pieces = Vec::new();
+    let mut grown = BTreeSet::new();
+    for file in &noted.files {
+        let stored = table.files.get(&file.id);
+        if stored.is_some_and(|stored| stored.len == file.len) {
+            continue;
+        }
+        grown.insert(file.id);
+        let (chunked, len) = stored.map_or((0, 0), |stored| (stored.chunked, stored.len));
+        if file.len - len >= limits.growth || is_checkpoint && file.len - chunked >= limits.tail {
+            pieces.extend(chunks(*file, chunked, limits));
+        } else {
+            pieces.push(Piece { file: file.id, modified: file.modified, bytes: len..file.len, is_chunk: false });
+        }
+    }
+    if is_checkpoint {
+        let removed = table.removed_by(noted.names.iter().map(|(name, entry)| (name, *entry)));
+        for (id, file) in &table.files {
+            let least = if file.has_grown { limits.tail } else { limits.resting_tail };
+            if file.len - file.chunked >= least && !grown.contains(id) && !removed.contains(id) {
+                pieces.extend(chunks(
+                    NotedFile { id: *id, len: file.len, modified: file.modified },
+                    file.chunked,
+                    limits,
+                ));
+            }
+        }
+    }
+    pieces
+}
+
+/// Returns the chunks of a file from the position `from` to its end.
+fn chunks(file: NotedFile, from: u64, limits: &Limits) -> impl Iterator<Item = Piece> {
+    let size = limits.chunk;
+    (from..file.len).step_by(size as usize).map(move |start| {
+        let bytes = start..file.len.min(start + size);
+        Piece { file: file.id, modified: file.modified, bytes, is_chunk: true }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::Change;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns the pieces for a file with a tail of `stored` bytes, which has grown to `len`.
+    fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
+        let mut table = Table::default();
+        table.apply(&[Change::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
+        let noted = Noted { files: vec![NotedFile { id: 1, len, modified: 0 }], ..Noted::default() };
+        pieces(&table, &noted, is_checkpoint, &LIMITS).into_iter().map(|piece| (piece.bytes, piece.is_chunk)).collect()
+    }
+
+    #[test]
+    fn a_file_gets_chunks_at_once_only_if_it_grows_by_a_mib() {
+        assert_eq!(planned(100, true, MIB + 99, false), [(100..MIB + 99, false)]);
+        assert_eq!(planned(100, true, MIB + 100, false), [(0..MIB + 100, true)]);
+        assert_eq!(planned(0, true, 9 * MIB, false), [(0..8 * MIB, true), (8 * MIB..9 * MIB, true)]);
+    }
+
+    #[test]
+    fn a_checkpoint_moves_large_and_resting_tails_into_chunks() {
+        assert_eq!(planned(131_000, true, 131_071, true), [(131_000..131_071, false)]);
+        assert_eq!(planned(131_000, true, 131_072, true), [(0..131_072, true)]);
+        assert_eq!(planned(1024, true, 1024, true), []);
+        assert_eq!(planned(1024, false, 1024, true), [(0..1024, true)]);
+        assert_eq!(planned(1023, false, 1023, true), []);
+        assert_eq!(planned(1024, false, 1024, false), []);
+    }
+}

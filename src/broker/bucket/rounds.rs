@@ -1,0 +1,141 @@
+//! The tasks of a data dir that is written: its rounds, the check of its claim, and the deletion of garbage.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use strandline_common::blocking::in_place;
+use tokio::sync::mpsc;
+
+use crate::bucket::Shared;
+use crate::error::Cause;
+use crate::names::{ChunkName, Object};
+use crate::pace::Pace;
+use crate::protocol::{self, Claim};
+use crate::table::FileId;
+use crate::writer::Writer;
+
+/// The pause between two checks of the claims, by which an idle broker notices its successor.
+const BETWEEN_CHECKS: Duration = Duration::from_secs(10);
+/// The pause before a deletion that has failed is tried again.
+const BETWEEN_DELETIONS: Duration = Duration::from_secs(30);
+/// How long a closed data dir goes on deleting. The next start deletes the rest.
+const LAST_DELETIONS: Duration = Duration::from_secs(2);
+
+impl Shared {
+    /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
+    pub(crate) async fn run(self: Arc<Self>, claim: Claim, writer: Writer, chunks: BTreeSet<ChunkName>, pace: Pace) {
+        let (garbage, deletions) = mpsc::unbounded_channel();
+        let mut deleting = pin!(self.delete_garbage(&claim, chunks, deletions));
+        let ended = tokio::select! {
+            ended = self.run_rounds(writer, pace, garbage) => ended,
+            Err(cause) = self.check_claims(&claim) => Err(cause),
+            // This goes on as long as the rounds do.
+            () = &mut deleting => Err(Cause::Closed),
+        };
+        if ended.is_ok() {
+            tokio::select! {
+                () = deleting => {}
+                () = self.clock.sleep(LAST_DELETIONS) => {}
+            }
+        }
+        self.end(ended);
+    }
+
+    async fn run_rounds(
+        self: &Arc<Self>,
+        mut writer: Writer,
+        mut pace: Pace,
+        garbage: mpsc::UnboundedSender<Vec<Object>>,
+    ) -> Result<(), Cause> {
+        loop {
+            self.until_due(&pace).await;
+            let running = self.round.lock().await;
+            let confirm = self.before_round.get().map(|before| before());
+            let (has_changes, (noted, inodes), number) = {
+                let mut files = self.files.lock();
+                (files.pending.has_changes(), files.note(), files.rounds)
+            };
+            let (is_last, files) = (noted.is_last, noted.files.clone());
+            if has_changes || is_last {
+                pace.begin(self.clock.monotonic());
+                let read = |id: FileId, range| {
+                    let inode = inodes.get(&id).ok_or_else(|| Cause::Cache(format!("file {id} was not noted")))?;
+                    let bytes = in_place(|| self.read(inode, "a new file", range));
+                    bytes.map_err(|error| Cause::Cache(error.to_string()))
+                };
+                // The receiver is dropped only with this task.
+                let _ = garbage.send(writer.round(&self.lasting, noted, &read).await?);
+            }
+            for (file, inode) in files.iter().zip(inodes.values()) {
+                inode.stored_len.store(file.len, Relaxed);
+            }
+            self.files.lock().bytes_in_round = 0;
+            drop(running);
+            self.progress.send_modify(|progress| progress.confirmed = number);
+            if is_last {
+                return Ok(());
+            }
+            // This waits for the locks of partitions, whose holders may wait for the next round.
+            let shared = self.clone();
+            tokio::task::spawn_blocking(move || {
+                confirm.into_iter().for_each(|confirm| confirm());
+                drop(inodes);
+                shared.evict();
+            });
+        }
+    }
+
+    async fn until_due(&self, pace: &Pace) {
+        loop {
+            let due = {
+                let files = self.files.lock();
+                if files.is_closing { Some(Duration::ZERO) } else { pace.due(&files.pending) }
+            };
+            match due {
+                Some(at) if at <= self.clock.monotonic() => return,
+                Some(at) => tokio::select! {
+                    () = self.clock.sleep_until(at) => {}
+                    () = self.wake.notified() => {}
+                },
+                None => self.wake.notified().await,
+            }
+        }
+    }
+
+    async fn check_claims(&self, claim: &Claim) -> Result<Infallible, Cause> {
+        loop {
+            self.clock.sleep(BETWEEN_CHECKS).await;
+            claim.check(&self.lasting).await?;
+        }
+    }
+
+    /// Deletes the leftovers of earlier epochs, and then the garbage of each round in order, until the rounds end.
+    async fn delete_garbage(
+        &self,
+        claim: &Claim,
+        chunks: BTreeSet<ChunkName>,
+        mut rounds: mpsc::UnboundedReceiver<Vec<Object>>,
+    ) {
+        let mut next = Some(self.keep_trying(|| claim.leftovers(&self.brief, &chunks)).await);
+        while let Some(garbage) = next {
+            self.keep_trying(|| protocol::delete(&self.brief, &garbage)).await;
+            next = rounds.recv().await;
+        }
+    }
+
+    async fn keep_trying<T, F: Future<Output = Result<T, Cause>>>(&self, step: impl Fn() -> F) -> T {
+        loop {
+            match step().await {
+                Ok(done) => return done,
+                Err(cause) => {
+                    tracing::warn!(error = %self.error(cause), "could not delete objects that are not needed")
+                }
+            }
+            self.clock.sleep(BETWEEN_DELETIONS).await;
+        }
+    }
+}

@@ -1,0 +1,383 @@
+//! Several writers and readers run the real protocol on one store, with crashes, long pauses, lost answers, late requests, and
+//! lists that are not atomic.
+//!
+//! Each round writes its own number into the file `round`, and the rounds form a tree by the state that each has continued.
+//!
+//! Rules that are checked
+//!   - All confirmed rounds, and all that a reader was certain of, lie on one path of that tree.
+//!   - After each change of the store, a new start would load all confirmed rounds, with the right bytes.
+//!   - A reader that is certain has all rounds that were confirmed before it began.
+//!   - A writer ends only because of its successor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use super::slow_store::{Line, Request, SlowStore};
+use crate::error::Cause;
+use crate::names::{CHUNKS, Object};
+use crate::plan::{Limits, Noted, NotedFile};
+use crate::protocol::{self, Claim, Objects, Reading, Reply};
+use crate::table::{Entry, FileId, Table};
+use crate::writer::Writer;
+
+const LIMITS: Limits =
+    Limits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
+const STEPS: usize = 1500;
+const SEEDS: u64 = 100;
+
+/// A step of the protocol that is left out, or comes too early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flaw {
+    ConfirmsWithoutReadingTheNextClaim,
+    ReadsTheNextClaimBeforeTheJournalIsWritten,
+    WritesTheJournalBeforeItsChunks,
+    LoadsBeforeItClaims,
+    SkipsAnEpochThatWasOnlyRefused,
+    DeletesLeftoversBeforeItsCheckpoint,
+    DeletesLeftoversOfLaterEpochs,
+    DeletesEarlierClaims,
+    DeletesChangesWithTheirCheckpoint,
+}
+
+/// The files of a data dir, each with its id.
+type Files = BTreeMap<String, (FileId, Vec<u8>)>;
+
+/// What the oracle knows.
+struct History {
+    /// For each round the one that it continues, and its files. Round 0 is the empty data dir.
+    rounds: Vec<(usize, Files)>,
+    /// The newest round that must never be lost.
+    certain: usize,
+    violation: Option<String>,
+}
+
+impl History {
+    fn continues(&self, mut round: usize, earlier: usize) -> bool {
+        while round > earlier {
+            round = self.rounds[round].0;
+        }
+        round == earlier
+    }
+
+    fn require(&mut self, holds: bool, what: &str) {
+        if !holds {
+            self.violation.get_or_insert_with(|| what.to_owned());
+        }
+    }
+
+    fn confirm(&mut self, round: usize) {
+        let (older, newer) = (round.min(self.certain), round.max(self.certain));
+        self.require(self.continues(newer, older), "a confirmed round was lost");
+        self.certain = newer;
+    }
+}
+
+/// Returns the round of a table. Its file is too small for a chunk.
+fn round_of(table: &Table) -> usize {
+    let Some(Entry::File(id)) = table.names.get("round") else { return 0 };
+    let bytes = table.files[id].tail.concat();
+    u16::from_be_bytes([bytes[0], bytes[1]]).into()
+}
+
+/// One writer or reader.
+#[derive(Clone)]
+struct Actor {
+    line: Line,
+    history: Arc<Mutex<History>>,
+    flaw: Option<Flaw>,
+    /// Whether it has its claim.
+    has_claim: bool,
+}
+
+impl Objects for Actor {
+    fn get(&self, object: Object, len: u64) -> Reply<'_, Option<Bytes>> {
+        match (self.flaw, object) {
+            (Some(Flaw::ConfirmsWithoutReadingTheNextClaim), Object::Claim(_)) if self.has_claim => {
+                async { Ok(None) }.boxed()
+            }
+            (Some(Flaw::SkipsAnEpochThatWasOnlyRefused), Object::Claim(_)) if !self.has_claim => {
+                self.line.get(object, len).map(|found| Ok(Some(found?.unwrap_or_default()))).boxed()
+            }
+            _ => self.line.get(object, len),
+        }
+    }
+
+    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+        match (self.flaw, object) {
+            (Some(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten), Object::Journal(name)) => async move {
+                let next = self.line.get(Object::Claim(name.epoch + 1), 0).await?;
+                self.line.put(object, bytes).await?;
+                next.map_or(Ok(()), |_| Err(Cause::TakenOver { host: String::new(), time: String::new() }))
+            }
+            .boxed(),
+            (Some(Flaw::WritesTheJournalBeforeItsChunks), Object::Chunk(_)) => {
+                self.line.post(Request::Put(object, bytes));
+                async { Ok(()) }.boxed()
+            }
+            _ => self.line.put(object, bytes),
+        }
+    }
+
+    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+        self.line.create(object, bytes)
+    }
+
+    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+        self.line.list(folder)
+    }
+
+    fn is_empty(&self) -> Reply<'_, bool> {
+        self.line.is_empty()
+    }
+
+    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+        self.line.delete(objects)
+    }
+}
+
+impl Actor {
+    fn has(&self, flaw: Flaw) -> bool {
+        self.flaw == Some(flaw)
+    }
+
+    fn below(&self, end: usize) -> usize {
+        self.line.store.lock().dice.below(end)
+    }
+
+    async fn read(self) {
+        let before = self.history.lock().certain;
+        if let Ok(Reading::Certain(table)) = protocol::read(&self).await {
+            let mut history = self.history.lock();
+            let is_current = history.continues(round_of(&table), before);
+            history.require(is_current, "a reader lacks a confirmed round");
+            history.confirm(round_of(&table));
+        }
+    }
+
+    async fn write(mut self) {
+        let Err(cause) = self.start().await else { return };
+        let is_fenced = matches!(cause, Cause::TakenOver { .. });
+        self.history.lock().require(is_fenced, &format!("a writer has ended: {cause}"));
+    }
+
+    /// Does what the start and the rounds of a data dir do.
+    async fn start(&mut self) -> Result<(), Cause> {
+        let early = if self.has(Flaw::LoadsBeforeItClaims) { protocol::read(&self.line).await.ok() } else { None };
+        let claim = Claim::take(self, format!("{:?}", self.line.actor).into()).await?;
+        self.has_claim = true;
+        let table = match early {
+            Some(Reading::Certain(table) | Reading::Uncertain(table, _)) => table,
+            _ => claim.load(&self.line).await?.unwrap_or_default().table,
+        };
+        let (mut round, chunks) = (round_of(&table), table.chunks());
+        if self.has(Flaw::DeletesLeftoversBeforeItsCheckpoint) {
+            protocol::delete(self, &claim.leftovers(self, &chunks).await?).await?;
+        }
+        // With this flaw, the only reading of the next claim is that before the write.
+        let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
+        let blind = Blind(self.clone());
+        let objects: &dyn Objects = if has_early_check { &blind } else { self };
+        let table = Arc::new(Mutex::new(table));
+        let mut writer = Writer::new(claim.clone(), table.clone(), LIMITS);
+        writer.round(objects, Noted::default(), &|_, _| Ok(Bytes::new())).await?;
+        self.history.lock().confirm(round);
+        let chunks = table.lock().chunks();
+        let (garbage, deletions) = mpsc::unbounded_channel();
+        let rounds = async {
+            let garbage = garbage;
+            loop {
+                let (next, noted, files) = self.change(round);
+                let read = |id: FileId, range: std::ops::Range<u64>| {
+                    let (_, bytes) = files.values().find(|(other, _)| *other == id).unwrap();
+                    Ok(Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize]))
+                };
+                let unneeded = writer.round(objects, noted, &read).await?;
+                self.history.lock().confirm(next);
+                garbage.send(unneeded).unwrap();
+                round = next;
+            }
+        };
+        let (ended, deleted): (Result<(), Cause>, _) = join(rounds, self.collect(&claim, &chunks, deletions)).await;
+        deleted.and(ended)
+    }
+
+    async fn collect(
+        &self,
+        claim: &Claim,
+        chunks: &BTreeSet<crate::names::ChunkName>,
+        mut rounds: mpsc::UnboundedReceiver<Vec<Object>>,
+    ) -> Result<(), Cause> {
+        let mut leftovers = claim.leftovers(self, chunks).await?;
+        if self.has(Flaw::DeletesEarlierClaims) {
+            leftovers.extend((1..claim.epoch).map(Object::Claim));
+        }
+        if self.has(Flaw::DeletesLeftoversOfLaterEpochs) {
+            let all = self.list(CHUNKS).await?.into_iter().map(|(object, _)| object);
+            leftovers.extend(all.filter(|object| object.epoch() > claim.epoch));
+        }
+        let mut next = Some(leftovers);
+        while let Some(garbage) = next {
+            if self.has(Flaw::DeletesChangesWithTheirCheckpoint) {
+                self.delete(garbage).await?;
+            } else {
+                protocol::delete(self, &garbage).await?;
+            }
+            next = rounds.recv().await;
+        }
+        Ok(())
+    }
+
+    /// Makes the round after `parent`: a file grows or is created, and another may be removed.
+    fn change(&self, parent: usize) -> (usize, Noted, Files) {
+        let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
+        let mut history = self.history.lock();
+        let (round, mut files) = (history.rounds.len(), history.rounds[parent].1.clone());
+        let mut noted = Noted::default();
+        if removed != grown && files.remove(&removed.to_string()).is_some() {
+            noted.names.push((removed.to_string(), None));
+        }
+        files.insert("round".to_owned(), (2 * round as u64, (round as u16).to_be_bytes().to_vec()));
+        let (_, bytes) = files.entry(grown.to_string()).or_insert((2 * round as u64 + 1, Vec::new()));
+        bytes.extend(std::iter::repeat_n(round as u8, len));
+        for name in ["round".to_owned(), grown.to_string()] {
+            let (id, bytes) = &files[&name];
+            noted.files.push(NotedFile { id: *id, len: bytes.len() as u64, modified: 0 });
+            noted.names.push((name, Some(Entry::File(*id))));
+        }
+        history.rounds.push((parent, files.clone()));
+        (round, noted, files)
+    }
+
+    /// Checks what a start would load at this moment.
+    async fn inspect(&self) -> Result<(), String> {
+        let table = match protocol::read(self).await {
+            Ok(Reading::Certain(table) | Reading::Uncertain(table, _)) => table,
+            _ if self.history.lock().certain == 0 => return Ok(()),
+            other => return Err(format!("a start would find {other:?}")),
+        };
+        let mut files = Files::new();
+        for (name, entry) in &table.names {
+            let Entry::File(id) = entry else { continue };
+            let mut bytes = Vec::new();
+            for chunk in &table.files[id].chunks {
+                bytes.extend(protocol::read_chunk(self, *chunk, name).await.map_err(|cause| cause.to_string())?);
+            }
+            bytes.extend(table.files[id].tail.concat());
+            files.insert(name.clone(), (*id, bytes));
+        }
+        let mut history = self.history.lock();
+        let (round, certain) = (round_of(&table), history.certain);
+        let (is_current, is_equal) = (history.continues(round, certain), history.rounds[round].1 == files);
+        history.require(is_current, "a start would lack a confirmed round");
+        history.require(is_equal, "a start would load other bytes");
+        history.violation.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// An actor that finds no claims.
+struct Blind(Actor);
+
+impl Objects for Blind {
+    fn get(&self, _: Object, _: u64) -> Reply<'_, Option<Bytes>> {
+        async { Ok(None) }.boxed()
+    }
+
+    fn put(&self, object: Object, bytes: Bytes) -> Reply<'_, ()> {
+        self.0.put(object, bytes)
+    }
+
+    fn create(&self, object: Object, bytes: Bytes) -> Reply<'_, bool> {
+        self.0.create(object, bytes)
+    }
+
+    fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
+        self.0.list(folder)
+    }
+
+    fn is_empty(&self) -> Reply<'_, bool> {
+        self.0.is_empty()
+    }
+
+    fn delete(&self, objects: Vec<Object>) -> Reply<'_, ()> {
+        self.0.delete(objects)
+    }
+}
+
+/// Runs one seed. Returns how many rounds were made, or the rule that was broken.
+fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
+    let store = Arc::new(Mutex::new(SlowStore::new(seed)));
+    let history = Arc::new(Mutex::new(History { rounds: vec![(0, Files::new())], certain: 0, violation: None }));
+    let actor = |actor, flaw| Actor {
+        line: Line { store: store.clone(), actor },
+        history: history.clone(),
+        flaw,
+        has_claim: false,
+    };
+    let below = |end| store.lock().dice.below(end);
+    // Each actor is paused until a step. Its requests wait as well.
+    let mut actors: Vec<(Option<BoxFuture<'static, ()>>, usize)> = Vec::new();
+    for step in 0..STEPS {
+        let number = Some(actors.len());
+        let living: Vec<usize> = (0..actors.len()).filter(|index| actors[*index].0.is_some()).collect();
+        let chosen = living.get(below(living.len().max(1))).copied().unwrap_or(0);
+        match below(400) {
+            roll if roll < 2 || living.is_empty() => actors.push((Some(actor(number, flaw).write().boxed()), 0)),
+            2..30 => actors.push((Some(actor(number, None).read().boxed()), 0)),
+            30 => actors[chosen].0 = None,
+            31..40 => actors[chosen].1 = step + below(400),
+            _ => {}
+        }
+        for (running, _) in actors.iter_mut().filter(|(_, until)| *until <= step) {
+            running.take_if(|running| running.now_or_never().is_some());
+        }
+        let mut locked = store.lock();
+        let is_late_due = locked.dice.one_in(30);
+        let mut due = Vec::new();
+        for (index, flight) in locked.flights.iter_mut().enumerate() {
+            flight.delay = flight.delay.saturating_sub(1);
+            if flight.delay == 0 && flight.actor.map_or(is_late_due, |actor| actors[actor].1 <= step) {
+                due.push(index);
+            }
+        }
+        let index = (!due.is_empty()).then(|| due[locked.dice.below(due.len())]);
+        let has_changed = index.is_some_and(|index| locked.advance(index));
+        drop(locked);
+        if has_changed {
+            actor(None, None).inspect().now_or_never().unwrap()?;
+        }
+    }
+    let history = history.lock();
+    history.violation.clone().map_or(Ok(history.rounds.len()), Err)
+}
+
+#[test]
+fn no_confirmed_round_is_lost_or_changed() {
+    let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", SEEDS);
+    let rounds: usize =
+        (0..seeds).map(|seed| run(seed, None).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"))).sum();
+    assert!(rounds as u64 > 10 * seeds, "{rounds} rounds");
+}
+
+#[test]
+fn each_step_of_the_protocol_is_needed() {
+    let flaws = [
+        Flaw::ConfirmsWithoutReadingTheNextClaim,
+        Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten,
+        Flaw::WritesTheJournalBeforeItsChunks,
+        Flaw::LoadsBeforeItClaims,
+        Flaw::SkipsAnEpochThatWasOnlyRefused,
+        Flaw::DeletesLeftoversBeforeItsCheckpoint,
+        Flaw::DeletesLeftoversOfLaterEpochs,
+        Flaw::DeletesEarlierClaims,
+        Flaw::DeletesChangesWithTheirCheckpoint,
+    ];
+    for flaw in flaws {
+        assert!((0..4 * SEEDS).any(|seed| run(seed, Some(flaw)).is_err()), "{flaw:?} was not noticed");
+    }
+}

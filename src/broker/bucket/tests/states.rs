@@ -1,0 +1,149 @@
+//! The same changes go to a data dir in a store and to a disk in memory. After each kill, the next start must have one of the
+//! states of that disk: that of the last confirmed round, or a later one.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::Path;
+
+use proptest::prelude::*;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::{Durability, FileSystem, OpenMode, Remote, read_file, replace_file};
+
+use super::{Site, URL, wait};
+
+const FILES: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
+const FOLDERS: [&str; 2] = ["d", "e"];
+
+#[derive(Debug, Clone)]
+enum Step {
+    Append(usize, usize),
+    Replace(usize, usize),
+    Cut(usize),
+    Rename(usize, usize),
+    Remove(usize),
+    MakeFolder(usize),
+    RenameFolder(usize),
+    RemoveFolder(usize),
+    /// Lets a round begin, while the changes go on.
+    Hurry,
+    Store,
+    Kill,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let (file, folder) = (0..FILES.len(), 0..FOLDERS.len());
+    let len = prop_oneof![8 => 0..100_usize, 4 => 1000..3000_usize, 2 => Just(140_000), 1 => Just(1_100_000)];
+    prop_oneof![
+        8 => (file.clone(), len.clone()).prop_map(|(file, len)| Step::Append(file, len)),
+        2 => (file.clone(), len).prop_map(|(file, len)| Step::Replace(file, len)),
+        1 => file.clone().prop_map(Step::Cut),
+        2 => (file.clone(), file.clone()).prop_map(|(from, to)| Step::Rename(from, to)),
+        1 => file.prop_map(Step::Remove),
+        2 => folder.clone().prop_map(Step::MakeFolder),
+        1 => folder.clone().prop_map(Step::RenameFolder),
+        1 => folder.prop_map(Step::RemoveFolder),
+        3 => Just(Step::Hurry),
+        3 => Just(Step::Store),
+        2 => Just(Step::Kill),
+    ]
+}
+
+/// Each name with the length and the CRC of its file; `None` for a folder.
+type State = BTreeMap<String, Option<(usize, u32)>>;
+
+fn state(fs: &dyn FileSystem, dir: &Path) -> State {
+    let mut found = State::new();
+    for entry in fs.list(dir).unwrap() {
+        let path = dir.join(&entry.name);
+        if entry.is_dir {
+            found.extend(state(fs, &path).into_iter().map(|(name, file)| (format!("{}/{name}", entry.name), file)));
+            found.insert(entry.name, None);
+        } else {
+            let bytes = read_file(fs, &path, usize::MAX).unwrap().unwrap();
+            found.insert(entry.name, Some((bytes.len(), crc32c::crc32c(&bytes))));
+        }
+    }
+    found
+}
+
+/// Makes one change in the data dir `root`. `number` makes its bytes unique.
+fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Result<()> {
+    let file = |index: usize| root.join(FILES[index]);
+    let folder = |index: usize| root.join(FOLDERS[index]);
+    let exists = |path: &Path| fs.stat(path).unwrap().is_some();
+    match *step {
+        // The disk in memory does not check this.
+        Step::Append(index, _) | Step::Replace(index, _) if !exists(file(index).parent().unwrap()) => Ok(()),
+        // A file is created in a step of its own.
+        Step::Append(index, _) if !exists(&file(index)) => fs.open(&file(index), OpenMode::Create).map(drop),
+        Step::Append(index, len) => {
+            let file = fs.open(&file(index), OpenMode::Create)?;
+            file.write_at(file.len()?, &mut [IoSlice::new(&vec![number; len])])
+        }
+        Step::Replace(index, len) => replace_file(fs, &file(index), &vec![number; len], Durability::Lazy),
+        Step::Cut(index) if exists(&file(index)) => {
+            let file = fs.open(&file(index), OpenMode::Create)?;
+            file.set_len(file.len()? / 2)
+        }
+        Step::Rename(from, to) if from != to && exists(file(to).parent().unwrap()) => fs.rename(&file(from), &file(to)),
+        Step::Remove(index) => fs.remove_file(&file(index)),
+        Step::MakeFolder(index) => fs.create_dir_all(&folder(index)),
+        Step::RenameFolder(index) if !exists(&folder(1 - index)) => fs.rename(&folder(index), &folder(1 - index)),
+        Step::RemoveFolder(index) if exists(&folder(index)) => fs.remove_dir_all(&folder(index)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns a disk that has had these changes.
+fn disk_after(changes: &[(Step, u8)]) -> MemoryFs {
+    let disk = MemoryFs::new();
+    disk.create_dir_all(Path::new("/data")).unwrap();
+    for (step, number) in changes {
+        let _ = apply(&disk, Path::new("/data"), step, *number);
+    }
+    disk
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn a_start_has_a_state_that_the_files_had_since_the_last_confirmed_round(
+        steps in prop::collection::vec(step(), 1..60), has_cache: bool,
+    ) {
+        let mut site = Site::new();
+        site.options.cache_bytes = if has_cache { u64::MAX } else { 0 };
+        let (url, root) = (Path::new(URL), Path::new("/data"));
+        let (mut bucket, mut disk) = (site.open(), disk_after(&[]));
+        // The changes so far, the state after each of them, and how many are confirmed.
+        let (mut changes, mut states, mut confirmed) = (Vec::new(), vec![State::new()], 0);
+        for (number, step) in (1..).zip(steps.into_iter().chain([Step::Kill])) {
+            match step {
+                Step::Hurry => bucket.hurry(),
+                Step::Store => {
+                    wait(bucket.stored()).unwrap();
+                    confirmed = changes.len();
+                    prop_assert_eq!(&state(site.reader().as_ref(), url), &states[confirmed]);
+                }
+                Step::Kill => {
+                    prop_assert_eq!(&state(bucket.as_ref(), url), &states[changes.len()]);
+                    bucket.kill();
+                    bucket = site.open();
+                    let loaded = state(site.reader().as_ref(), url);
+                    let later = states[confirmed..].iter().position(|state| *state == loaded);
+                    prop_assert!(later.is_some(), "{loaded:?} is not among {:?}", &states[confirmed..]);
+                    confirmed += later.unwrap();
+                    changes.truncate(confirmed);
+                    states.truncate(confirmed + 1);
+                    disk = disk_after(&changes);
+                }
+                _ => {
+                    let expected = apply(&disk, root, &step, number).map_err(|error| error.kind());
+                    prop_assert_eq!(apply(bucket.as_ref(), url, &step, number).map_err(|error| error.kind()), expected);
+                    changes.push((step, number));
+                    states.push(state(&disk, root));
+                }
+            }
+        }
+    }
+}

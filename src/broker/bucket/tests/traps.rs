@@ -1,0 +1,268 @@
+//! Single faults of the store and of its objects, with the real requests and rounds.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use object_store::ObjectStore;
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_log::fs::{Durability, FileSystem, OpenMode, Remote, replace_file};
+use strandline_store::faulty::Fate;
+
+use super::{Site, append, content, path, store, wait};
+use crate::{Bucket, Cause};
+
+const MIB: usize = 1 << 20;
+const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
+
+/// Runs `work` while the clock of a site runs as fast as it can. Returns the result, and how much time has passed.
+fn in_fast_time<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) -> (T, Duration) {
+    let clock = ManualClock::new(0);
+    site.options.clock = clock.clone();
+    std::thread::scope(|scope| {
+        let working = scope.spawn(|| work(site));
+        while !working.is_finished() {
+            clock.advance(Duration::from_millis(100));
+            std::thread::yield_now();
+        }
+        (working.join().unwrap(), clock.monotonic())
+    })
+}
+
+/// Counts the requests with this name from now on.
+fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
+    let count = Arc::new(AtomicUsize::new(0));
+    let counted = count.clone();
+    site.faulty.set(move |request, _| {
+        counted.fetch_add((request == name).into(), Relaxed);
+        Fate::Works
+    });
+    count
+}
+
+#[test]
+fn a_broker_that_was_paused_while_two_successors_started_and_collected_confirms_nothing() {
+    let site = Site::new();
+    let paused = site.open();
+    store(&paused, "log", b"first").unwrap();
+    for _ in 0..2 {
+        site.open().close_blocking().unwrap();
+    }
+    assert!(site.names("journal").iter().all(|name| name.starts_with("journal/0000000003")));
+    let error = store(&paused, "log", b" and late").unwrap_err().to_string();
+    assert!(error.starts_with("s3://shop/events was taken over by host "), "{error}");
+    assert_eq!(content(site.open().as_ref(), "log").unwrap().unwrap(), b"first");
+}
+
+#[test]
+fn a_claim_whose_answer_is_lost_takes_one_epoch() {
+    let site = Site::new();
+    let mut is_first = true;
+    site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
+        true => Fate::AnswerLost,
+        false => Fate::Works,
+    });
+    site.open();
+    assert_eq!(site.names("writers"), ["writers/0000000001"]);
+}
+
+#[test]
+fn a_start_needs_no_pause_of_the_running_broker() {
+    let site = Site::new();
+    let (running, writes) = (site.open(), AtomicUsize::new(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while store(&running, "log", b"x").is_ok() {
+                writes.fetch_add(1, Relaxed);
+            }
+        });
+        wait(running.stored()).unwrap();
+        let successor = site.open();
+        let loaded = content(successor.as_ref(), "log").unwrap().unwrap_or_default();
+        assert!(matches!(wait(running.failed()).unwrap().cause, Cause::TakenOver { .. }));
+        assert!(loaded.len() >= writes.load(Relaxed));
+    });
+    assert_eq!(site.names("writers").len(), 2);
+}
+
+#[test]
+fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file() {
+    let mut site = Site::new();
+    let first = site.open();
+    append(first.as_ref(), "other", b"small");
+    store(&first, "log", &vec![7; 2 * MIB]).unwrap();
+    first.close_blocking().unwrap();
+    in_fast_time(&mut site, |site| {
+        let bucket = site.reader();
+        let failure = || content(bucket.as_ref(), "log").unwrap_err();
+        site.faulty.set(|_, _| Fate::Refused);
+        assert_eq!(failure().kind(), io::ErrorKind::Other);
+        site.faulty.set(|_, _| Fate::Works);
+        let chunk = site.names("chunks").remove(0);
+        site.put(&chunk, b"other bytes");
+        assert!(failure().to_string().contains(&format!("{chunk} of log has a wrong CRC")));
+        site.delete(&chunk);
+        assert!(failure().to_string().contains(&format!("{chunk} of log is missing")));
+        assert_eq!(failure().kind(), io::ErrorKind::Other);
+        assert_eq!(content(bucket.as_ref(), "other").unwrap().unwrap(), b"small");
+    });
+}
+
+#[test]
+fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
+    let damages: [(fn(&Site), &str); 4] = [
+        (
+            |site| site.delete("journal/0000000001-0000000001.changes"),
+            "the object before journal/0000000001-0000000002",
+        ),
+        (|site| site.delete(FIRST_CHECKPOINT), "the object before journal/0000000001-0000000001"),
+        (|site| site.put(FIRST_CHECKPOINT, b"SLBJ and other bytes"), "0000000000.checkpoint has a wrong CRC"),
+        (|site| site.names("journal").iter().for_each(|name| site.delete(name)), "but no checkpoint"),
+    ];
+    for (damage, expected) in damages {
+        let site = Site::new();
+        let first = site.open();
+        store(&first, "log", &vec![7; MIB]).unwrap();
+        store(&first, "log", b"more").unwrap();
+        first.kill();
+        damage(&site);
+        let before = [site.names("journal"), site.names("chunks")];
+        let error = site.try_open().unwrap_err().to_string();
+        assert!(error.contains(expected) && error.ends_with("no lifecycle rule expires objects here"), "{error}");
+        assert_eq!([site.names("journal"), site.names("chunks")], before);
+    }
+}
+
+#[test]
+fn a_folder_with_other_objects_is_refused_and_those_in_a_data_dir_stay() {
+    let site = Site::new();
+    site.put("notes.txt", b"mine");
+    assert_eq!(site.try_open().unwrap_err().cause, Cause::Foreign);
+    assert_eq!(site.names(""), ["notes.txt"]);
+    site.delete("notes.txt");
+    site.open().close_blocking().unwrap();
+    site.put("chunks/notes.txt", b"mine");
+    site.open().close_blocking().unwrap();
+    assert_eq!(site.names("chunks"), ["chunks/notes.txt"]);
+}
+
+#[test]
+fn an_idle_broker_notices_its_successor_or_the_loss_of_its_claim() {
+    let (causes, _) = in_fast_time(&mut Site::new(), |site| {
+        let (first, second) = (site.open(), site.open());
+        let fenced = wait(first.failed()).unwrap().cause;
+        site.delete("writers/0000000002");
+        (fenced, wait(second.failed()).unwrap().cause)
+    });
+    assert!(matches!(causes, (Cause::TakenOver { .. }, Cause::Replaced)), "{causes:?}");
+}
+
+#[test]
+fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
+    for fate in [Fate::Refused, Fate::Hangs] {
+        let mut site = Site::new();
+        let ((), passed) = in_fast_time(&mut site, |site| {
+            let bucket = site.open();
+            store(&bucket, "log", b"kept").unwrap();
+            site.faulty.set(move |_, _| fate);
+            let error = store(&bucket, "log", b" and not").unwrap_err().to_string();
+            assert!(
+                error.contains("could not be written for 100 s, and nothing that was acknowledged is lost"),
+                "{error}"
+            );
+            assert!(matches!(site.try_open().unwrap_err().cause, Cause::Failed(_)));
+            site.faulty.set(|_, _| Fate::Works);
+            assert_eq!(content(site.open().as_ref(), "log").unwrap().unwrap(), b"kept");
+        });
+        assert!(passed >= Duration::from_secs(100));
+    }
+}
+
+#[test]
+fn a_reader_says_so_if_a_start_may_drop_the_last_round() {
+    let mut site = Site::new();
+    store(&site.open(), "log", b"first").unwrap();
+    site.put("writers/0000000002", br#"{"host": "web-2", "time": 0}"#);
+    let writes = count(&site, "put");
+    let (read, _) = in_fast_time(&mut site, |site| Bucket::read(site.options.clone()));
+    let (bucket, note) = read.unwrap().unwrap();
+    assert!(note.unwrap().starts_with("a broker on host web-2 began to take over"));
+    assert_eq!(content(bucket.as_ref(), "log").unwrap().unwrap(), b"first");
+    assert_eq!(writes.load(Relaxed), 0);
+}
+
+#[test]
+fn a_file_that_is_replaced_by_the_same_bytes_and_a_local_file_cause_no_write() {
+    let site = Site::new();
+    let bucket = site.open();
+    let replace = |name| {
+        replace_file(bucket.as_ref(), &path(name), b"0\n", Durability::Synced).unwrap();
+        wait(bucket.stored()).unwrap();
+    };
+    let writes = count(&site, "put");
+    replace("log-start-offset-checkpoint");
+    replace("log-start-offset-checkpoint");
+    replace("recovery-point-offset-checkpoint");
+    assert_eq!(writes.load(Relaxed), 1);
+}
+
+#[test]
+fn each_byte_is_kept_once_and_those_of_a_removed_file_are_deleted() {
+    let site = Site::new();
+    let bucket = site.open();
+    store(&bucket, "removed", &vec![1; 3 * MIB]).unwrap();
+    for _ in 0..2 * 256 {
+        store(&bucket, "kept", &[2; 2048]).unwrap();
+    }
+    bucket.remove_file(&path("removed")).unwrap();
+    bucket.close_blocking().unwrap();
+    let objects: Vec<_> = wait(site.objects.list(None).try_collect()).unwrap();
+    let bytes: u64 = objects.iter().map(|object| object.size).sum();
+    assert!((MIB..MIB + 4096).contains(&(bytes as usize)) && objects.len() < 10, "{objects:?}");
+}
+
+#[test]
+fn a_small_cache_holds_a_scan_of_more_and_each_chunk_is_loaded_once() {
+    let mut site = Site::new();
+    let names: Vec<String> = (0..40).map(|number| format!("{number:02}.log")).collect();
+    let first = site.open();
+    for (name, number) in names.iter().zip(0..) {
+        append(first.as_ref(), name, &vec![number; MIB]);
+    }
+    first.close_blocking().unwrap();
+    site.options.cache_bytes = 12 * MIB as u64;
+    let (bucket, reads) = (site.reader(), count(&site, "get"));
+    for (name, number) in names.iter().zip(0..) {
+        assert!(content(bucket.as_ref(), name).unwrap().unwrap() == vec![number; MIB]);
+        assert!(bucket.shared.cache.bytes.load(Relaxed) <= 16 * MIB as u64);
+    }
+    assert_eq!(reads.load(Relaxed), names.len());
+}
+
+#[test]
+fn while_the_store_waits_a_copy_pauses_and_producers_are_refused_later() {
+    let site = Site::new();
+    let (bucket, is_released) = (site.open(), AtomicBool::new(false));
+    site.faulty.set(|request, _| if request == "put" { Fate::Waits } else { Fate::Works });
+    append(bucket.as_ref(), "0.log", &vec![0; 33 * MIB]);
+    std::thread::scope(|scope| {
+        let copying = scope.spawn(|| {
+            let copy = bucket.open(&path("1.log.cleaned"), OpenMode::Fresh).unwrap();
+            copy.write_at(0, &mut [IoSlice::new(b"compacted")]).unwrap();
+            is_released.load(Relaxed)
+        });
+        assert!(!bucket.is_behind());
+        append(bucket.as_ref(), "0.log", &vec![0; 96 * MIB]);
+        assert!(bucket.is_behind());
+        is_released.store(true, Relaxed);
+        site.faulty.release();
+        assert!(copying.join().unwrap());
+    });
+    wait(bucket.stored()).unwrap();
+    assert!(!bucket.is_behind());
+    let objects: Vec<_> = wait(site.objects.list(None).try_collect()).unwrap();
+    assert_eq!(objects.iter().map(|object| object.size).max(), Some(8 * MIB as u64));
+}

@@ -1,0 +1,130 @@
+//! The rounds of one epoch: a state machine whose only effects are the requests of [`Objects`].
+//!
+//! A round uploads its chunks, then writes its journal object, and then reads the claim of the next epoch. One round runs at a
+//! time. After an error the writer must not be used again, because the names of that round may exist.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use crate::error::Cause;
+use crate::format;
+use crate::names::{ChunkName, JournalName, Object};
+use crate::plan::{self, Limits, Noted, Piece};
+use crate::protocol::{Claim, Objects};
+use crate::table::{Change, Chunk, FileId, Table};
+
+/// How many bytes of chunks are in memory at most, and how many chunks.
+const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
+
+/// Returns bytes of a file that has grown.
+pub(crate) type ReadFile<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, Cause> + Sync);
+
+/// Writes the journal of one epoch.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    claim: Claim,
+    /// The state of the last confirmed round. Absent files are loaded by it.
+    table: Arc<Mutex<Table>>,
+    limits: Limits,
+    /// The last checkpoint and the changes after it, with the bytes of files in those changes.
+    journal: Vec<JournalName>,
+    journal_bytes: u64,
+    chunk_count: u64,
+}
+
+impl Writer {
+    /// Creates the writer of an epoch, with the table that was loaded after its claim.
+    pub(crate) fn new(claim: Claim, table: Arc<Mutex<Table>>, limits: Limits) -> Writer {
+        Writer { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
+    }
+
+    /// Stores what has changed. Returns when the round is confirmed, with the objects that it has made unnecessary.
+    pub(crate) async fn round(
+        &mut self,
+        objects: &dyn Objects,
+        noted: Noted,
+        read: ReadFile<'_>,
+    ) -> Result<Vec<Object>, Cause> {
+        let (is_checkpoint, pieces) = self.plan(&noted);
+        let in_journal = bytes_in_journal(&pieces);
+        let mut changes = self.upload(objects, pieces, read).await?;
+        changes.extend(noted.names.into_iter().map(|(name, entry)| Change::Name(name, entry)));
+
+        let number = self.journal.last().map_or(0, |last| last.number + 1);
+        let name = JournalName { epoch: self.claim.epoch, number, is_checkpoint };
+        objects.put(Object::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
+        self.claim.check_next(objects).await?;
+
+        let chunks = self.table.lock().apply(&changes, is_checkpoint);
+        let mut garbage: Vec<Object> = chunks.into_iter().map(Object::Chunk).collect();
+        self.journal_bytes += in_journal;
+        if is_checkpoint {
+            garbage.extend(self.journal.drain(..).map(Object::Journal));
+            self.journal_bytes = 0;
+        }
+        self.journal.push(name);
+        Ok(garbage)
+    }
+
+    /// Returns whether the next round is a checkpoint, and its pieces.
+    fn plan(&self, noted: &Noted) -> (bool, Vec<Piece>) {
+        let table = self.table.lock();
+        let pieces = plan::pieces(&table, noted, false, &self.limits);
+        let is_checkpoint = self.journal.is_empty()
+            || self.journal.len() >= self.limits.journal_objects
+            || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
+        if is_checkpoint { (true, plan::pieces(&table, noted, true, &self.limits)) } else { (false, pieces) }
+    }
+
+    /// Uploads the pieces that are chunks, and returns the changes for all pieces.
+    async fn upload(
+        &mut self,
+        objects: &dyn Objects,
+        pieces: Vec<Piece>,
+        read: ReadFile<'_>,
+    ) -> Result<Vec<Change>, Cause> {
+        let largest = pieces.iter().map(Piece::len).max().unwrap_or(0);
+        let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
+        let mut named = Vec::with_capacity(pieces.len());
+        for piece in pieces {
+            let chunk = piece.is_chunk.then_some(ChunkName { epoch: self.claim.epoch, number: self.chunk_count });
+            self.chunk_count += u64::from(piece.is_chunk);
+            named.push((piece, chunk));
+        }
+        let writer = &*self;
+        let store = |(piece, chunk): (Piece, Option<ChunkName>)| async move {
+            let bytes = writer.bytes_of(&piece, read)?;
+            let Some(name) = chunk else { return Ok(Change::Bytes(piece.file, piece.modified, bytes)) };
+            let chunk = Chunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
+            objects.put(Object::Chunk(name), bytes).await?;
+            Ok(Change::Chunk(piece.file, piece.modified, chunk))
+        };
+        stream::iter(named).map(store).buffered(at_once as usize).try_collect().await
+    }
+
+    /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
+    fn bytes_of(&self, piece: &Piece, read: ReadFile<'_>) -> Result<Bytes, Cause> {
+        if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
+            let start = (piece.bytes.start - file.chunked) as usize;
+            return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
+        }
+        read(piece.file, piece.bytes.clone())
+    }
+
+    fn encode(&self, name: JournalName, is_last: bool, changes: &[Change]) -> Bytes {
+        if !name.is_checkpoint {
+            return format::encode(name, is_last, changes);
+        }
+        let mut whole = self.table.lock().clone();
+        whole.apply(changes, true);
+        format::encode(name, is_last, &whole.as_changes())
+    }
+}
+
+fn bytes_in_journal(pieces: &[Piece]) -> u64 {
+    pieces.iter().filter(|piece| !piece.is_chunk).map(Piece::len).sum()
+}

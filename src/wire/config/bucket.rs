@@ -1,0 +1,48 @@
+//! A data dir in an object store: which URLs name one, its other defaults, and its rules.
+
+use super::value::Value;
+use super::values::{Layer, Values};
+use super::{broker, listener, rules, share};
+
+/// The schemes of the stores.
+const SCHEMES: [&str; 8] = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "file"];
+/// The default size of segments. A segment is loaded as a whole.
+const SEGMENT_BYTES: i64 = 16 << 20;
+
+/// Returns whether a data dir is the URL of an object store.
+pub fn is_url(data_dir: &str) -> bool {
+    data_dir.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
+}
+
+/// Returns the URL of a broker's data dir, without a slash at its end; `None` for a folder.
+pub fn url(values: &Values) -> Option<String> {
+    let data_dir = rules::data_dirs(values).into_iter().next().filter(|data_dir| is_url(data_dir))?;
+    Some(data_dir.trim_end_matches('/').to_owned())
+}
+
+/// Returns the defaults that differ for the data dir at `url`.
+pub(super) fn defaults(url: &str) -> Layer {
+    let sizes = [
+        broker::LOG_SEGMENT_BYTES.name(),
+        broker::OFFSETS_TOPIC_SEGMENT_BYTES.name(),
+        broker::TRANSACTION_STATE_LOG_SEGMENT_BYTES.name(),
+        share::STATE_TOPIC_SEGMENT_BYTES.name(),
+    ];
+    let mut layer: Layer = sizes.into_iter().map(|name| (name, Value::Long(SEGMENT_BYTES))).collect();
+    layer.insert(broker::OBJECT_STORE_URL.name(), Value::Text(format!("{url}/store")));
+    layer
+}
+
+/// Returns the sentence that refuses several nodes for the data dir at `url`.
+pub fn only_one_broker(url: &str) -> String {
+    format!("{url} is in an object store, so its cluster has only one broker: several need a folder each")
+}
+
+/// Checks that a broker with its data dir in an object store has no other nodes.
+pub(super) fn rules(values: &Values) -> Option<String> {
+    let url = url(values)?;
+    let has_voters = listener::voters(values).ok()?.iter().any(|(id, ..)| *id != rules::node_id(values));
+    let has_servers = !listener::bootstrap_servers(values).ok()?.is_empty();
+    let has_others = has_voters || has_servers && listener::names_itself_alone(values).ok()?.is_none();
+    (has_others || !listener::has_role(values, "broker")).then(|| only_one_broker(&url))
+}
