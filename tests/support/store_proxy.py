@@ -45,6 +45,8 @@ class StoreProxy(ThreadingHTTPServer):
         #: How many requests had each fault, and how many were sent with an expired key.
         self.faults: Counter[Fault] = Counter()
         self.with_expired_key = 0
+        #: The bytes in the bodies of all requests.
+        self.uploaded = 0
         self.recovered = threading.Event()
 
     def fail(self, fault: Fault) -> None:
@@ -69,6 +71,7 @@ class _Handler(BaseHTTPRequestHandler):
     def forward(self) -> None:
         proxy, recovered = self.server, self.server.recovered
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        proxy.uploaded += len(body)
         key = re.search(r"(?:Credential=|Bearer )([^/]+)", self.headers.get("Authorization", ""))
         if key and key[1] in proxy.expired:
             proxy.with_expired_key += 1

@@ -308,22 +308,23 @@ def test_an_address_is_not_a_folder(address: str) -> None:
 
 @pytest.mark.usefixtures("home")
 def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
-    url = "s3://shop/events"
+    url, unknown = "s3://shop/events", "hdfs://shop/events"
     calls: list[Callable[[], object]] = [
-        lambda: sl.Cluster(url),
-        lambda: sl.Cluster(Path(url), brokers=3),
-        lambda: sl.Cluster(log_dirs=url),
-        lambda: sl.Cluster(log_dir=url),
+        lambda: sl.Cluster(unknown),
+        lambda: sl.Cluster(log_dirs=unknown),
+        lambda: sl.Cluster(log_dir=unknown),
         lambda: sl.Cluster(from_snapshot=url),
         lambda: cluster.fork(url),
         lambda: cluster.snapshot(url),
     ]
     for call in calls:
-        with pytest.raises(ValueError, match=r"is a URL \(s3://\.\.\.\): it must be a path"):
+        with pytest.raises(ValueError, match=r"is a URL \((s3|hdfs)://\.\.\.\): it must be a path"):
             call()
+    with pytest.raises(ValueError, match="has lost a slash: give it as text"):
+        sl.Cluster(Path(url))
     commands = [
-        ["serve", "--data-dir", url],
-        ["serve", "--override", f"log.dirs={url}"],
+        ["serve", "--data-dir", unknown],
+        ["serve", "--override", f"log.dirs={unknown}"],
         ["format", "--data-dir", url],
         ["format", "--override", f"log.dirs={url}"],
         ["init", url],
@@ -331,13 +332,13 @@ def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
         ["restore", "monday", url],
         ["restore", url, "data"],
         ["verify", url],
-        ["find", "tea", "--data-dir", url],
+        ["find", "tea", "--data-dir", unknown],
         ["snapshot", url, "-b", cluster.bootstrap_servers],
     ]
     for command in commands:
         done = run(*command, check=False)
         assert done.returncode != 0
-        assert "is a URL (s3://...)" in done.stderr, command
+        assert "://...): it must be a path" in done.stderr, command
     assert list(Path.cwd().iterdir()) == []
 
 

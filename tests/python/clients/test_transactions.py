@@ -17,9 +17,10 @@ from strandline import errors
 COMMITTED: dict[str, Any] = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
 
 
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[sl.Cluster]:
-    with sl.Cluster(num_partitions=2) as running:
+@pytest.fixture(scope="module", params=["folder", "bucket"])
+def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[sl.Cluster]:
+    data_dir = tmp_path_factory.mktemp("bucket").as_uri() if request.param == "bucket" else None
+    with sl.Cluster(data_dir, num_partitions=2, bucket_journal_interval_ms=0) as running:
         yield running
 
 

@@ -84,7 +84,9 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     with ExitStack() as stack:
         kind = request.param(request, tmp_path, stack)
         event = request.node.originalname.removeprefix("test_")
-        site = Site(kind, stack.enter_context(sl.Cluster(tmp_path / "data")), stack, kind.stops.get(event))
+        data_dir = (tmp_path / "data").as_uri() if event == "lost_machine" else tmp_path / "data"
+        cluster = sl.Cluster(data_dir, bucket_journal_interval_ms=0)
+        site = Site(kind, stack.enter_context(cluster), stack, kind.stops.get(event))
         site.feed(0, 10)
         site.catch_up()
         yield site
@@ -136,6 +138,15 @@ def test_broker_restart(site: Site) -> None:
         site.feed(20, 30)
         site.await_numbers(30)
     site.check_next_run(30)
+
+
+def test_lost_machine(site: Site) -> None:
+    # The data dir is in a bucket, and a kill erases all that the broker has on this machine.
+    test_broker_restart(site)
+    site.feed(30, 35)
+    site.cluster.brokers[0].kill()
+    site.move_to(sl.Cluster(site.cluster.data_dir, bucket_journal_interval_ms=0))
+    site.check_next_run(35)
 
 
 def test_fork(site: Site) -> None:

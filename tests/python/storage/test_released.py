@@ -60,6 +60,18 @@ def test_data_dirs_of_released_versions_are_read_completely(
                 assert producer.send("after", "still writable").result().offset >= 0
 
 
+@pytest.mark.parametrize("version", versions_with("bucket"))
+def test_a_data_dir_in_a_bucket_of_a_released_version_is_read_completely(version: str, tmp_path: Path) -> None:
+    # It has the records of `one`. Its last broker was killed, so its journal has a checkpoint and changes.
+    unpack(version, "bucket", tmp_path)
+    url = (tmp_path / "bucket").as_uri()
+    assert sl.open_log(url).topic("last").scan().to_pyarrow()["value"].to_pylist() == [b"before the kill"]
+    assert sl.open_log(url).topic("large").scan().to_pyarrow()["value"].to_pylist() == [b"chunk" * (1 << 18)]
+    for _ in range(2):
+        with sl.Cluster(url) as cluster:
+            assert content(cluster) == EXPECTED[version]["one"]
+
+
 @pytest.mark.parametrize("version", versions_with("later"))
 def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str, tmp_path: Path) -> None:
     # The release has read the first 50 orders, of which 7 are in an open window.

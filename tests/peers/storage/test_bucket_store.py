@@ -1,0 +1,106 @@
+"""A data dir in SeaweedFS, behind a proxy that fails on purpose."""
+
+import itertools
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline.errors import KafkaStorageError
+from support.crashes import check_kills
+from support.seaweed import FIRST_KEY, SECOND_KEY, Seaweed, as_config
+from support.soak import TIMES
+from support.store_proxy import Fault, StoreProxy, store_proxy
+from support.waiting import until
+
+
+@pytest.fixture
+def proxy(s3: Seaweed) -> Iterator[StoreProxy]:
+    with store_proxy(s3.endpoint) as running:
+        yield running
+
+
+@pytest.fixture
+def url(tmp_path: Path) -> str:
+    return f"s3://bucket/{tmp_path.name}"
+
+
+def keys(s3: Seaweed, proxy: StoreProxy, key: str = FIRST_KEY) -> str:
+    return as_config({**s3.options(key), "aws_endpoint": proxy.url})
+
+
+def problems(cluster: sl.Cluster) -> set[str]:
+    rows = cluster.metrics().to_polars().filter(name="strandline_node_problem", value=1)
+    return {str(row) for row in rows.rows()}
+
+
+@pytest.mark.soak
+def test_records_survive_lost_machines_and_lost_answers(
+    s3: Seaweed, proxy: StoreProxy, url: str, tmp_path: Path
+) -> None:
+    faults = itertools.cycle([Fault.RESPONSE_LOST, *[Fault.NONE] * 4, Fault.REFUSED, Fault.CUT, *[Fault.NONE] * 4])
+    proxy.choose = lambda _method, _path: next(faults)
+    check_kills(tmp_path, 4, {"log.dirs": url, "object.store.options": keys(s3, proxy)})
+    assert all(proxy.faults[fault] for fault in (Fault.RESPONSE_LOST, Fault.REFUSED, Fault.CUT))
+
+
+@pytest.mark.soak
+def test_while_the_store_hangs_clients_wait_and_groups_keep_their_members(
+    s3: Seaweed, proxy: StoreProxy, url: str
+) -> None:
+    # The store hangs for longer than the sessions of the broker and of the member.
+    short: dict[str, Any] = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 500}
+    with sl.Cluster(url, object_store_options=keys(s3, proxy), **short) as cluster, ThreadPoolExecutor(3) as pool:
+        producer = cluster.producer(transactional_id="job", transaction_timeout_ms=900_000)
+        with producer.transaction():
+            producer.send("orders", "before")
+        consumer = cluster.consumer("orders", group_id="shop", auto_offset_reset="earliest", session_timeout_ms=6000)
+        next(consumer)
+        members = cluster.admin().describe_group("shop").members
+        epoch = cluster.topic("orders").describe().partitions[0].leader_epoch
+
+        def transact() -> None:
+            with producer.transaction():
+                producer.send("orders", "during")
+
+        proxy.fail(Fault.HANGS)
+        began = time.monotonic()
+        calls = [pool.submit(consumer.commit), pool.submit(transact), pool.submit(cluster.create_topic, "new")]
+        until("the broker names the store", lambda: any("store-unreachable" in row for row in problems(cluster)))
+        until("the store has hung for long", lambda: time.monotonic() > began + min(8 * TIMES, 55))
+        assert not any(call.done() for call in calls)
+        assert cluster.topic("orders").scan().to_pyarrow()["value"].to_pylist() == [b"before"]
+        proxy.recover()
+        for call in calls:
+            call.result(60)
+        assert next(consumer).value == b"during"
+        assert cluster.admin().describe_group("shop").members == members
+        assert cluster.topic("orders").describe().partitions[0].leader_epoch == epoch
+        until("the broker has no problem", lambda: not problems(cluster))
+    assert sl.open_log(url, **s3.options()).topics() == ["new", "orders"]
+
+
+def test_a_broker_ends_after_its_timeout_and_a_start_fails_soon(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
+    cluster = sl.Cluster(url, object_store_options=keys(s3, proxy), bucket_timeout_ms=1000)
+    cluster.producer().send("orders", "kept").result()
+    proxy.fail(Fault.REFUSED)
+    with pytest.raises(
+        KafkaStorageError, match="could not be written for 1 s, and nothing that was acknowledged is lost"
+    ):
+        cluster.close()
+    proxy.recover()
+    with pytest.raises(KafkaStorageError, match=f"{url} cannot be used: .*403"):
+        sl.Cluster(url, object_store_options=keys(s3, proxy, "wrong"))
+    assert sl.open_log(url, **s3.options()).topic("orders").record_count == 1
+
+
+def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
+    with sl.Cluster(url, object_store_options=keys(s3, proxy)) as cluster:
+        cluster.admin().alter_configs(all_brokers=True, set={"object.store.options": keys(s3, proxy)})
+    proxy.expired.add(FIRST_KEY)
+    with sl.Cluster(url, object_store_options=keys(s3, proxy, SECOND_KEY)) as cluster:
+        assert cluster.producer().send("orders", "tea").result().offset == 0

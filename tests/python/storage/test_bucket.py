@@ -1,0 +1,235 @@
+"""A data dir in an object store, here a folder with a `file://` URL. A kill erases the broker's local copies."""
+
+import os
+import pickle
+import subprocess
+from pathlib import Path
+from typing import Any, Literal
+
+import polars as pl
+import pytest
+from pyiceberg.catalog import load_catalog
+
+import strandline as sl
+from strandline.errors import KafkaStorageError
+from support.brokers import strandline_binary
+from support.crashes import Serving
+from support.waiting import until
+
+TAKEN_OVER = r"was taken over by host .* at .*: only one broker can write it"
+MIB = 1 << 20
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Path:
+    return tmp_path / "store"
+
+
+@pytest.fixture
+def url(store: Path) -> str:
+    return store.as_uri()
+
+
+def send(cluster: sl.Cluster, topic: str, *values: bytes, **options: Any) -> None:
+    with cluster.producer(**options) as producer:
+        for value in values:
+            producer.send(topic, value)
+
+
+def values(place: sl.Cluster | sl.DataDir, topic: str) -> list[bytes]:
+    found: list[bytes] = place.topic(topic).scan().to_pyarrow()["value"].to_pylist()
+    return found
+
+
+def size(folder: Path) -> int:
+    """Return the bytes in a folder whose files may be deleted meanwhile."""
+    try:
+        return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
+    except FileNotFoundError:
+        return size(folder)
+
+
+def test_the_next_start_has_all_that_was_acknowledged(url: str, isolation: Literal["thread", "process"]) -> None:
+    with sl.Cluster(url, isolation=isolation, schema_registry=True) as first:
+        assert first.data_dir == url
+        first.create_topic("orders", retention_ms=-1)
+        send(first, "orders", b"deleted", b"read", b"unread", acks=1)
+        first.producer().send_table("typed", [{"n": 1}], value_format="avro")
+        with first.consumer("orders", group_id="shop", auto_offset_reset="earliest") as consumer:
+            assert [next(consumer).value, next(consumer).value] == [b"deleted", b"read"]
+            consumer.commit()
+        first.admin().delete_records({sl.TopicPartition("orders", 0): 1})
+        first.brokers[0].kill()
+    with sl.Cluster(url + "/", listen="localhost:0", schema_registry=True) as second:
+        assert values(second, "orders") == [b"read", b"unread"]
+        assert [message.value for message in second.consumer("orders", group_id="shop", stop_at_end=True)] == [
+            b"unread"
+        ]
+        assert second.topic("typed").scan(value_format="avro").to_polars()["n"].to_list() == [1]
+
+
+def test_a_reader_needs_no_broker_and_does_not_disturb_one(url: str, store: Path) -> None:
+    with sl.Cluster(url, schema_registry=True) as cluster:
+        with cluster.producer(transactional_id="job") as producer, producer.transaction():
+            producer.send_table("orders", [{"item": "tea"}], value_format="avro")
+        scan = sl.open_log(url).topic("orders").scan(value_format="avro")
+        assert pickle.loads(pickle.dumps(scan)).to_polars()["item"].to_list() == ["tea"]
+        with cluster.producer(transactional_id="job") as producer, producer.transaction():
+            producer.send_table("orders", [{"item": "milk"}], value_format="avro")
+        cluster.brokers[0].kill()
+    objects = sorted(store.rglob("*"))
+    assert sl.open_log(url).sql("SELECT item FROM orders").fetchall() == [("tea",), ("milk",)]
+    for command in (["scan", "orders", "--value-format", "avro"], ["find", "milk"]):
+        done = subprocess.run([strandline_binary(), *command, "--data-dir", url], capture_output=True, check=True)
+        assert b"milk" in done.stdout
+    assert sorted(store.rglob("*")) == objects
+
+
+def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "process"]) -> None:
+    first = sl.Cluster(url, isolation=isolation)
+    send(first, "orders", b"kept")
+    late = first.producer(delivery_timeout_ms=1000, request_timeout_ms=500)
+    late.send("orders", b"also kept").result()
+    with sl.Cluster(url) as second:
+        with pytest.raises(sl.KafkaError):
+            late.send("orders", b"too late").result()
+        until("the first has ended", lambda: first.brokers[0].state == "died")
+        with pytest.raises(KafkaStorageError, match=TAKEN_OVER):
+            first.topics()
+        with pytest.raises(KafkaStorageError, match=TAKEN_OVER):
+            first.close()
+        assert values(second, "orders") == [b"kept", b"also kept"]
+
+
+def test_an_idle_broker_learns_of_its_successor_when_it_stops(url: str, tmp_path: Path) -> None:
+    first = sl.Cluster(url)
+    second = Serving(tmp_path, 0, {"log.dirs": url})
+    try:
+        assert "has not closed" in second.logged()
+        with pytest.raises(KafkaStorageError, match=TAKEN_OVER):
+            first.close()
+        sl.Cluster(url).close()
+    finally:
+        assert second.stop() == 1
+    assert "was taken over by host" in second.logged()
+
+
+def test_several_brokers_and_a_folder_with_other_files_are_refused(url: str, store: Path) -> None:
+    with pytest.raises(ValueError, match="so its cluster has only one broker"):
+        sl.Cluster(url, brokers=3)
+    with pytest.raises(ValueError, match="so its cluster has only one broker"):
+        sl.Cluster(url, controller_quorum_voters="2@localhost:1", process_roles="broker")
+    store.mkdir()
+    (store / "notes.txt").write_text("mine")
+    with pytest.raises(KafkaStorageError, match="is not empty and is not a data dir"):
+        sl.Cluster(url)
+    assert [file.name for file in store.iterdir()] == ["notes.txt"]
+
+
+@pytest.mark.parametrize("name", ["backup", "backup.tar.zst"])
+def test_snapshots_and_forks_go_in_and_out(
+    url: str, tmp_path: Path, name: str, isolation: Literal["thread", "process"]
+) -> None:
+    records = [os.urandom(300_000) for _ in range(8)]
+    with sl.Cluster(log_segment_bytes=MIB) as local:
+        send(local, "orders", *records)
+        local.snapshot(tmp_path / name)
+    sl.Cluster(url, from_snapshot=tmp_path / name).close()
+    with sl.Cluster(url, isolation=isolation) as cluster:
+        with pytest.raises(sl.KafkaError, match="is not empty"):
+            sl.Cluster(url, from_snapshot=tmp_path / name)
+        send(cluster, "orders", b"later")
+        with cluster.fork() as fork:
+            assert values(fork, "orders") == [*records, b"later"]
+        cluster.snapshot(tmp_path / "again")
+    assert values(sl.open_log(tmp_path / "again"), "orders") == [*records, b"later"]
+
+
+def test_a_start_after_a_kill_loads_no_closed_segment_and_a_scan_fits_a_small_cache(url: str, tmp_path: Path) -> None:
+    cache = tmp_path / "cache"
+    records = [os.urandom(MIB // 4) for _ in range(160)]
+    with sl.Cluster(url, log_segment_bytes=MIB) as first:
+        send(first, "orders", *records)
+        first.brokers[0].kill()
+    with sl.Cluster(url, log_segment_bytes=MIB, bucket_cache_dir=str(cache), bucket_cache_bytes=8 * MIB) as second:
+        send(second, "orders", b"one more")
+        assert size(cache) < 2 * MIB
+        messages = second.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)
+        for message, record in zip(messages, [*records, b"one more"], strict=True):
+            assert message.value == record
+            assert size(cache) < 14 * MIB
+    assert list(cache.iterdir()) == []
+
+
+def test_a_missing_chunk_fails_only_the_reads_of_its_file(url: str, store: Path) -> None:
+    with sl.Cluster(url, log_segment_bytes=3 * MIB // 2, bucket_journal_interval_ms=0) as first:
+        first.create_topic("damaged", max_message_bytes=2 * MIB)
+        send(first, "damaged", os.urandom(MIB), max_request_size=2 * MIB)
+        (chunk,) = (store / "chunks").iterdir()
+        send(first, "damaged", os.urandom(MIB), max_request_size=2 * MIB)
+        send(first, "whole", b"tea")
+    saved = chunk.read_bytes()
+    chunk.unlink()
+    with sl.Cluster(url) as second:
+        with pytest.raises((OSError, sl.KafkaError), match=rf"chunks/{chunk.name} of damaged-0/0+\.log is missing"):
+            values(second, "damaged")
+        assert values(second, "whole") == [b"tea"]
+        chunk.write_bytes(saved)
+        assert len(values(second, "damaged")) == 2
+
+
+def test_compaction_retention_and_deletion_free_the_store(url: str, store: Path) -> None:
+    with sl.Cluster(url, clock="manual", log_segment_bytes=MIB, bucket_journal_interval_ms=0) as cluster:
+        cluster.create_topic("compacted", cleanup_policy="compact", max_compaction_lag_ms=1000)
+        cluster.create_topic("expired", retention_ms=60_000)
+        with cluster.producer() as producer:
+            for number in range(40):
+                for topic in ("compacted", "expired", "deleted"):
+                    producer.send(topic, b"%d" % number + os.urandom(300_000), key="one")
+        assert size(store) > 30 * MIB
+        cluster.topic("deleted").delete()
+        for _ in range(3):
+            cluster.clock.advance("10m")
+    assert size(store / "chunks") < 2 * MIB
+    assert [value[:2] for value in values(sl.open_log(url), "compacted")][-1] == b"39"
+    assert values(sl.open_log(url), "expired") == []
+
+
+def test_tables_and_remote_segments_have_the_records_of_the_log_after_each_kill(url: str) -> None:
+    options: dict[str, Any] = {"clock": "manual", "iceberg": True, "remote_log_storage_system_enable": True}
+    config = {
+        "iceberg.mode": "key_value",
+        "remote.storage.enable": True,
+        "local.retention.bytes": MIB,
+        "retention.ms": -1,
+    }
+    written: list[bytes] = []
+    for life in range(3):
+        with sl.Cluster(url, log_segment_bytes=MIB, **options) as cluster:
+            if life == 0:
+                cluster.create_topic("orders", config=config)
+            written += [os.urandom(300_000) for _ in range(8)]
+            send(cluster, "orders", *written[-8:])
+            cluster.clock.advance("10m")
+            table = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url).load_table("topics.orders")
+            assert pl.scan_iceberg(table).sort("offset").collect()["value"].to_list() == written
+            assert values(cluster, "orders") == written
+            cluster.brokers[0].kill()
+    tiered = values(sl.open_log(url + "/store"), "orders")
+    assert len(tiered) > 16
+    assert tiered == written[: len(tiered)]
+
+
+def test_an_idle_broker_writes_nothing(url: str, store: Path) -> None:
+    with sl.Cluster(url, clock="manual") as cluster:
+        send(cluster, "orders", b"tea")
+        cluster.clock.advance("2h")
+        send(cluster, "orders", b"milk")
+        cluster.clock.advance("2m")
+        cluster.create_topic("first")
+        before = len(list((store / "journal").iterdir()))
+        cluster.clock.advance("30m")
+    # The object of the stop would have whatever had changed.
+    *_, last = sorted((store / "journal").iterdir())
+    assert len(list((store / "journal").iterdir())) <= before + 2
+    assert last.stat().st_size < 4096
