@@ -141,7 +141,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 bench: peers $(MIRROR_MAKER) ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q .
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,for name in costs floor frames to_json questions views exports forks mirror tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
+	$(if $(BENCH),,for name in costs floor frames to_json questions views exports forks mirror bucket tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)

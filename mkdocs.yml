@@ -72,6 +72,7 @@ nav:
       - Operate:
           - server.md
           - containers.md
+          - bucket.md
           - clusters.md
           - operations.md
           - secure-clients.md
@@ -119,6 +120,7 @@ nav:
           - reference/recovery.md
           - security.md
           - reference/object-stores.md
+          - reference/bucket.md
           - reference/console.md
           - doctor.md
   - Python:

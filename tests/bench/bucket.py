@@ -1,0 +1,171 @@
+"""Measures a data dir in an object store: how long writes and starts take, its rates, and what its requests cost.
+
+    python tests/bench/bucket.py [--mb 500] [--write]
+
+The store is SeaweedFS on this machine (`make engines` installs it), behind a proxy that adds the delays of S3.
+"""
+
+import argparse
+import os
+import statistics
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pyarrow as pa
+
+import strandline as sl
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from report import Figures, publish, shown, table
+
+from support.seaweed import Seaweed, as_config, seaweed
+from support.store_proxy import Fault, StoreProxy, store_proxy
+
+#: The seconds that the proxy adds to a request, and its price in dollars. Deletions are free.
+DELAYS = {"write": 0.06, "read": 0.02, "deletion": 0.06}
+PRICES = {"write": 5e-6, "read": 0.4e-6, "deletion": 0.0}
+MONTH = 30 * 86_400
+#: The seconds of the 256 rounds between two checkpoints.
+CHECKPOINT_PERIOD = 64
+
+
+class Site:
+    """A store that counts its requests."""
+
+    def __init__(self, s3: Seaweed, proxy: StoreProxy) -> None:
+        self.proxy = proxy
+        self.options = {**s3.options(), "aws_endpoint": proxy.url}
+        self.requests: Counter[str] = Counter()
+        proxy.choose = self.delay
+
+    def delay(self, method: str, path: str) -> Fault:
+        is_deletion = method == "DELETE" or path.endswith("?delete")
+        kind = "deletion" if is_deletion else "read" if method in ("GET", "HEAD") else "write"
+        self.requests["write" if "list-type" in path else kind] += 1
+        time.sleep(DELAYS[kind])
+        return Fault.NONE
+
+    def start(self, name: str) -> sl.Cluster:
+        """Start a broker in a process of its own."""
+        return sl.Cluster(f"s3://bucket/{name}", isolation="process", object_store_options=as_config(self.options))
+
+    def monthly(self, step: Callable[[], object], seconds: float) -> float:
+        """Repeat a step, and return the dollars that its requests cost in a month."""
+        self.requests.clear()
+        began = time.monotonic()
+        while time.monotonic() < began + seconds:
+            step()
+        dollars = sum(PRICES[kind] * count for kind, count in self.requests.items())
+        return dollars * MONTH / (time.monotonic() - began)
+
+
+def timed(work: Callable[[], object]) -> float:
+    began = time.perf_counter()
+    work()
+    return time.perf_counter() - began
+
+
+def median(work: Callable[[], object], runs: int) -> float:
+    """Return the median seconds of some work, after a first run."""
+    work()
+    return statistics.median(timed(work) for _ in range(runs))
+
+
+def small_writes(site: Site) -> Figures:
+    """Measure single calls while the broker has saved rounds, and then under a steady load."""
+    with site.start("small") as cluster, ThreadPoolExecutor(1) as waiting:
+        for partitions in (1, 10, 100):
+            cluster.create_topic(f"of-{partitions}", num_partitions=partitions)
+        producer = cluster.producer()
+        job = cluster.producer(transactional_id="job")
+        producer.send("of-1", b"x").result()
+        consumer = cluster.consumer("of-1", group_id="reader", auto_offset_reset="earliest", enable_auto_commit=False)
+        message = next(consumer)
+        latencies: list[float] = []
+
+        def transact() -> None:
+            with job.transaction() as transaction:
+                job.send("of-1", b"x")
+                transaction.send_offsets(consumer, message)
+
+        def commit() -> None:
+            consumer.commit(message)
+
+        def commit_and_pause() -> None:
+            time.sleep(5 - timed(commit))
+
+        def note_latency(delivery: sl.Delivery, began: float) -> None:
+            delivery.result()
+            latencies.append(time.perf_counter() - began)
+
+        def send(partitions: int) -> None:
+            began = time.perf_counter()
+            for partition in range(partitions):
+                delivery = producer.send(f"of-{partitions}", os.urandom(100), partition=partition)
+            waiting.submit(note_latency, delivery, began)
+            time.sleep(0.05)
+
+        figures = {
+            "`send().result()` alone, ms": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
+            "a commit alone, ms": 1000 * median(commit, 20),
+            "a transaction with offsets alone, s": median(transact, 5),
+            "a month of an idle broker, $": site.monthly(partial(time.sleep, 40), 1),
+            "a month with a commit every 5 s, $": site.monthly(commit_and_pause, 40),
+        }
+        # This uses up the saved rounds.
+        site.monthly(partial(send, 10), 40)
+        latencies.clear()
+        for partitions in (10, 100):
+            dollars = site.monthly(partial(send, partitions), CHECKPOINT_PERIOD)
+            figures[f"a month of small writes to {partitions} partitions without a pause, $"] = dollars
+        figures["p99 of those writes, ms"] = 1000 * statistics.quantiles(latencies, n=100)[-1]
+        figures["a transaction with offsets in a steady loop, s"] = median(transact, 10)
+    return figures
+
+
+def large_writes(site: Site, megabytes: int) -> Figures:
+    """Measure a table, a start after a kill, and a scan on a new machine."""
+    name = f"large-{megabytes}"
+    rows = pa.table({"value": [os.urandom(1000) for _ in range(megabytes * 1000)]})
+    with site.start(name) as cluster:
+        cluster.create_topic("rows")
+        before = site.proxy.uploaded
+        sending = timed(lambda: cluster.producer().send_table("rows", rows, value="value", value_format="binary"))
+        uploaded = site.proxy.uploaded - before
+        cluster.brokers[0].kill()
+    began = time.perf_counter()
+    with site.start(name) as cluster:
+        cluster.producer().send("rows", b"x").result()
+        figures = {
+            f"a start after `kill -9` with {megabytes:,} MB, until an acknowledgement, s": time.perf_counter() - began
+        }
+    if megabytes >= 100:
+        scanning = timed(lambda: sl.open_log(f"s3://bucket/{name}", **site.options).topic("rows").scan().to_pyarrow())
+        figures[f"`send_table` of {megabytes:,} MB into one partition, MB/s"] = megabytes / sending
+        figures["bytes uploaded for each byte of its values"] = uploaded / (megabytes * 1e6)
+        figures["a scan of it on a new machine, MB/s"] = megabytes / scanning
+    return figures
+
+
+def main(megabytes: int, write: bool) -> None:
+    """Print the table."""
+    with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
+        site = Site(s3, proxy)
+        figures = large_writes(site, 10) | large_writes(site, megabytes)
+        print(figures, file=sys.stderr)
+        figures |= small_writes(site)
+    publish("bucket", table(["", "one run"], ([label, shown(value)] for label, value in figures.items())), write=write)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--mb", type=int, default=500)
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    given = parser.parse_args()
+    main(given.mb, given.write)
