@@ -1,9 +1,9 @@
 """What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
 
-pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--only JOB] [--runs COUNT] [--write]
+pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--only-pace] [--only JOB] [--runs COUNT] [--write]
 
 PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the runs with ten times the
-events, and the latency.
+events, and the latency. `--only-pace` measures only the latency, and the CPU time of a pipeline that follows its input.
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
 runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets the
@@ -137,6 +137,31 @@ def latencies() -> dict[str, float]:
     return {"until a row is in the output, ms": statistics.median(found), "the slowest of 40, ms": max(found)}
 
 
+def shares() -> dict[str, float]:
+    """Return the share of a core that a pipeline, its broker and its producer take, at rest and in a steady stream."""
+    import strandline as sl
+
+    found = {}
+    with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
+        producer.send("quick", {"n": -1}).result()
+        with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
+            for label, rate in (("at rest", 0), ("at 100 rows a second", 100)):
+                # Only the last five seconds count, because the first ones use the rest that the job has saved.
+                for seconds in (3, 5):
+                    cpu, began = time.process_time(), time.perf_counter()
+                    while (elapsed := time.perf_counter() - began) < seconds:
+                        if rate:
+                            producer.send("quick", {"n": 0})
+                        time.sleep(1 / (rate or 1))
+                found[f"{label}, % of a core"] = 100 * (time.process_time() - cpu) / elapsed
+    return found
+
+
+def pace(runs: int) -> str:
+    """Return the table of a pipeline that follows its input."""
+    return of_figures("without a window", collected(latencies() | shares() for _ in range(runs)))
+
+
 def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[str], runs: int) -> None:
     """Print the table."""
     import strandline as sl
@@ -165,7 +190,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
             larger = [run(sys.executable, "ours", job, 10 * count)[1] for _ in range(runs) if not only_cpu]
             rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory), cell(larger)])
     heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better", "memory, MB"]
-    delays = of_figures("without a window", collected(latencies() for _ in range(runs) if not only_cpu))
+    delays = "" if only_cpu else pace(runs)
     publish("pipelines", table([*heads, "with ten times the events"], rows), delays, write=write)
 
 
@@ -174,6 +199,7 @@ if __name__ == "__main__":
     parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--quix")
     parser.add_argument("--only-cpu", action="store_true")
+    parser.add_argument("--only-pace", action="store_true")
     parser.add_argument("--only", choices=JOBS, action="append")
     parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
@@ -181,5 +207,7 @@ if __name__ == "__main__":
     given = parser.parse_args()
     if given.job:
         {"ours": ours, "quix": quix, "fill": fill}[given.job[0]](*given.job[1:4], int(given.job[4]))
+    elif given.only_pace:
+        publish("pipelines", pace(given.runs), write=False)
     else:
         main(given.events, given.quix, given.only_cpu, given.write, given.only or [*JOBS], given.runs)

@@ -9,6 +9,8 @@ A module uses only those above it.
 | `topics` | asks whether a topic exists, for its configs and its ends, and waits for a new one |
 | `origins` | decides whether a topic is the one that a saved position belongs to, also after a move |
 | `display` | shows rows in a message or a notebook |
+| `pace` | decides how long a job rests after a step |
+| `arrivals` | wakes a job when a record arrives |
 | `runner` | one run of a job: its attempts, its retries, and whether it still owns the state |
 | `log` | the state in the topic `NAME-state`, which is committed with the records of a step |
 | `run` | a job in a thread |

@@ -480,7 +480,8 @@ class WatermarkReader:
         self.topic = reader.client.topic(topic_of(reader.input.topic))
         self.exists, self._is_denied = False, False
         self._id: str | None = None
-        self._next = 0
+        # The offset after the watermarks that were read.
+        self.next = 0
 
     def read(self) -> bool:
         """Read the new watermarks. Return whether these include one for each record of the input that is visible."""
@@ -489,14 +490,14 @@ class WatermarkReader:
         try:
             written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
             if (found := topic_id(written)) != self._id:
-                self.upstream, self._id, self._next = Upstream(self.upstream.column), found, 0
+                self.upstream, self._id, self.next = Upstream(self.upstream.column), found, 0
             self.exists, (first, end) = True, written.ranges[0]
-            if self._next < end:
-                scan = self.topic.scan(max(self._next, first), partitions=[0], columns=["offset", "value"])
+            if self.next < end:
+                scan = self.topic.scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
                 for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
                     self.upstream.add(offset, value, self.reader.lineage)
-                self._next = scan.ranges[0][1]
-            return bool(self._next >= end)
+                self.next = scan.ranges[0][1]
+            return bool(self.next >= end)
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
             pass
         except errors.TopicAuthorizationFailedError:
@@ -504,7 +505,7 @@ class WatermarkReader:
             level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
             sentence = "pipeline %r may not read topic %s, so it takes no watermarks from a pipeline that writes %s"
             LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
-        self.upstream, self.exists, self._next = Upstream(self.upstream.column), False, 0
+        self.upstream, self.exists, self.next = Upstream(self.upstream.column), False, 0
         return True
 
 

@@ -6,6 +6,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 from strandline._clock import monotonic
+from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
@@ -91,9 +92,8 @@ class Runner(BaseRunner[PipelineStatus]):
             with closing(StepWriter(self.spec, self.client, self.pause)) as writer:
                 steps = self.begin(writer)
                 self.note_begun()
-                while (seconds := steps.take()) is not None:
-                    self.pause(seconds)
-                    writer.heartbeat()
+                with closing(Arrivals(self.client, self.pause)) as arrivals:
+                    steps.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True
             raise failed.args[0] from failed.args[0].__cause__

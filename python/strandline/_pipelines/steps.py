@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._jobs.arrivals import LOOK
 from strandline._jobs.display import newest_rows
+from strandline._jobs.pace import StepPace
 from strandline._jobs.topics import exists
 from strandline._pipelines import failovers, topics
 from strandline._pipelines.changelogs import Changelog
@@ -35,6 +37,7 @@ from strandline.scan import Committed
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.topics import Ranges
     from strandline._pipelines.idle import Fed
     from strandline._pipelines.lanes import Key
@@ -42,8 +45,8 @@ if TYPE_CHECKING:
     from strandline._pipelines.writer import PipelineState, StepWriter
 
 LOG = logging.getLogger("strandline")
-# How often to look for records, and the least time between two commits, in seconds.
-POLL, STEP = 0.02, 0.1
+# How often to look for what no record announces, such as the end of an idle time, in seconds.
+POLL = 0.02
 # How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
 CHORES = 1.0
 # After how many seconds the log names what keeps windows open.
@@ -89,6 +92,9 @@ class Steps:
         self.has_tried_query = False
         self.committed_at = self.chores_at = runner.now()
         self.published_wall: int | None = None
+        self.pace = StepPace()
+        # Whether the last step has read all that it could see, in a run that follows its inputs.
+        self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
         self._open_outputs({topic: Mark(**it) for topic, it in saved.get("outputs", {}).items()})
@@ -138,9 +144,26 @@ class Steps:
             self.marks[topic] = topics.open_output(self.writer, topic, saved)
         return self.marks[topic]
 
+    def run(self, arrivals: Arrivals) -> None:
+        """Take steps until the run is stopped, or has reached its end."""
+        # An idle time is measured to a tenth of its length.
+        look = LOOK if self.idleness is None else min(LOOK, max(POLL, self.idleness.patience / 10))
+        while (seconds := self.take()) is not None:
+            self.runner.pause(seconds)
+            if self.has_caught_up and not seconds:
+                arrivals.wait(self._seen_ends(), look)
+            self.writer.heartbeat()
+
+    def _seen_ends(self) -> dict[tuple[str, int], int]:
+        """Return the ends that the last step has seen in the inputs of rows and in their watermarks."""
+        ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
+        return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
+
     def take(self) -> float | None:
-        """Take one step. Return the seconds until the next one, or `None` if the run has reached its end."""
+        """Take one step. Return the least seconds until the next one, or `None` if the run has reached its end."""
         runner, lanes = self.runner, self.windows.lanes
+        began = runner.now()
+        self.has_caught_up = False
         ends = self._ends()
         if self.until is not None and runner.targets is None:
             runner.targets = dict(ends)
@@ -156,15 +179,19 @@ class Steps:
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait(ends))
+        if ranges or has_moved:
+            self.pace.note_step(began, runner.now())
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
         if self.until is None:
             self._keep_publishing()
-        elif self.until == "end" or not self._awaits_silent_lane(has_moved):
+            self.has_caught_up = True
+            return self.pace.rest(runner.now())
+        if self.until == "end" or not self._awaits_silent_lane(has_moved):
             self._finish()
             return None
-        return max(POLL, self.committed_at + STEP - runner.now())
+        return POLL
 
     def _wait(self, ends: dict[Key, int]) -> str | None:
         """Return what keeps the windows open, and log it if it has stalled the pipeline for a while."""

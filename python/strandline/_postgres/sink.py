@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -19,8 +19,10 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._clock import monotonic
 from strandline._jobs import topics
+from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import Lineage, failovers_in, lineage_of, lineage_of_topic, topic_id
+from strandline._jobs.pace import StepPace
 from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
 from strandline._postgres import target as targets
 from strandline._postgres.cautions import cautions, check_permissions
@@ -42,8 +44,8 @@ if TYPE_CHECKING:
     from strandline._postgres.upstream import Upstream
     from strandline.scan import Scan
 
-# The pause of a sink that has caught up, and the time after which an idle one looks at its state, in seconds.
-POLL, CHORES = 0.1, 5.0
+# The time after which an idle sink looks at its state, in seconds.
+CHORES = 5.0
 # `unread_since` is a time, in seconds since 1970, at which the topic had no record after the offsets.
 # `run` is the owner's id, `@`, and the place where it has found the state, by which a later run sees a restore.
 _TABLES = {
@@ -222,7 +224,7 @@ class SinkRunner(DatabaseRunner):
 
     def attempt(self) -> None:
         """Continue from the state on a new connection."""
-        with self.connect() as db:
+        with self.connect() as db, closing(Arrivals(self.client, self.pause)) as arrivals:
             target = self._describe(db)
             self._claim(db, target)
             targets.create_stage(db, target)
@@ -234,7 +236,9 @@ class SinkRunner(DatabaseRunner):
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
             milestone: tuple[float, dict[int, int]] | None = None
             checked_at = monotonic()
+            pace = StepPace()
             while True:
+                began = monotonic()
                 now, ends = time.time(), self._ends()
                 milestone = milestone or (now, ends)
                 if all(self._offsets.get(partition, 0) >= end for partition, end in milestone[1].items()):
@@ -249,6 +253,7 @@ class SinkRunner(DatabaseRunner):
                         targets.create_stage(db, target)
                     self._step(db, target, unread, milestone)
                     checked_at = monotonic()
+                    pace.note_step(began, checked_at)
                 elif self.until is not None:
                     return
                 elif monotonic() > checked_at + CHORES:
@@ -257,7 +262,12 @@ class SinkRunner(DatabaseRunner):
                         raise self.replaced()
                     checked_at = monotonic()
                 has_caught_up = all(self._offsets.get(partition, 0) >= end for partition, end in ends.items())
-                self.pause(POLL if has_caught_up and self.until is None else 0)
+                if not has_caught_up or self.until is not None:
+                    self.pause(0)
+                elif seconds := pace.rest(monotonic()):
+                    self.pause(seconds)
+                else:
+                    arrivals.wait({(self.spec.topic, partition): end for partition, end in ends.items()})
 
     def _same_table(self, known: Target, found: Target) -> Target:
         if found.oid != known.oid:

@@ -24,6 +24,7 @@ from strandline.scan import Scan
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from strandline._jobs.topics import Ranges
     from strandline._scans.syntax import Name
     from strandline._strandline import NativeScan
     from strandline._views.sources import Source
@@ -51,7 +52,7 @@ class LiveQuery:
         self._database = Database()
         self.inputs: dict[Name, Input] = {}
         # The topic with the state of each job whose tables it reads, and its end when those tables were found.
-        self._state_ends: dict[str, object] = {}
+        self._state_ends: dict[str, tuple[str, Ranges] | None] = {}
         # The columns of the last whole result.
         self._columns: list[list[str]] = []
         self._logs: dict[Name, NativeScan] = {}
@@ -114,7 +115,7 @@ class LiveQuery:
     def _find_job_tables(self) -> None:
         """Take the tables of jobs from their last states, if one of those has changed."""
         scans = {topic: self._client.topic(topic).scan(columns=["offset"]) for topic in self._state_ends}
-        ends: dict[str, object] = {topic: (topic_id(scan), scan.ranges) for topic, scan in scans.items()}
+        ends = {topic: (topic_id(scan), scan.ranges) for topic, scan in scans.items()}
         if ends == self._state_ends:
             return
         sources = {name: it.source for name, it in self.inputs.items() if isinstance(it.source, JobSource)}
@@ -123,7 +124,18 @@ class LiveQuery:
             if name not in found:
                 raise job_tables.NotReady(f"table {'.'.join(name)} is not in the last state of its job")
             source.found = found[name]
-        self._state_ends = ends
+        self._state_ends.update(ends)
+
+    def seen_ends(self) -> dict[tuple[str, int], int]:
+        """Return the ends that the last `poll` has fixed. The tables of a job change only with its state."""
+        ends = {}
+        for name, log in self._logs.items():
+            if not isinstance(self.inputs[name].source, JobSource):
+                ends.update({(log.topic, partition): end for partition, _, end in log.ranges})
+        for topic, found in self._state_ends.items():
+            if found is not None:
+                ends.update({(topic, partition): end for partition, (_, end) in found[1].items()})
+        return ends
 
     def lost_offsets(self) -> Iterator[tuple[str, int, int]]:
         """Yield the topic, the partition and the log start wherever an input would begin earlier than its log."""

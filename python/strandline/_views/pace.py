@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 
-# The least time between the beginnings of two steps.
-STEP = 0.1
-# How often to look for records.
-POLL = 0.02
+from strandline._jobs.arrivals import LOOK
+from strandline._jobs.pace import StepPace
+
+# The shortest wait for records, so that a whole query that is due and cannot run causes no busy loop.
+_LEAST_WAIT = 0.02
 # The least time between two checks of `by`, and how many times its duration a check rests at least.
 _CHECK = 1.0
 _CHECK_REST = 9
@@ -19,6 +20,7 @@ class Pace:
     def __init__(self, every: float | None) -> None:
         """Create it for a view that runs its whole query at least every so many seconds."""
         self._every = math.inf if every is None else every
+        self._steps = StepPace()
         self._next_step = -math.inf
         self._next_whole = math.inf
         self._next_check = -math.inf
@@ -26,7 +28,8 @@ class Pace:
 
     def note_step(self, began: float, ended: float, whole_query: float | None) -> None:
         """Note a step. `whole_query` is the duration of its query, unless that ran only on some groups."""
-        self._next_step = max(began + STEP, ended + (whole_query or 0))
+        self._steps.note_step(began, ended)
+        self._next_step = ended + (whole_query or 0)
         if whole_query is None:
             self._has_unchecked_steps = True
         else:
@@ -38,8 +41,12 @@ class Pace:
         self._has_unchecked_steps = False
 
     def rest(self, now: float) -> float:
-        """Return the pause before the next look for records."""
-        return max(POLL, self._next_step - now)
+        """Return the pause before the next step."""
+        return max(self._steps.rest(now), self._next_step - now)
+
+    def longest_wait(self, now: float) -> float:
+        """Return how long to wait for records."""
+        return min(LOOK, max(_LEAST_WAIT, self._next_whole - now))
 
     def is_whole_due(self, now: float) -> bool:
         """Return whether the whole query must run, even without new records."""

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._clock import monotonic
 from strandline._jobs import topics
+from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.display import SHOWN_ROWS
 from strandline._jobs.log import Ownership, longest_transaction
 from strandline._jobs.origins import lineage_of_topic, topic_id
@@ -98,8 +99,11 @@ class ViewRunner(BaseRunner[JobStatus]):
             inputs = [it.source.topic.name for it in query.inputs.values()]
             if self.name in inputs:
                 raise ValueError(f"its query reads topic {self.name}, which has its result: give the view another name")
-            with self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log:
-                Steps(self, log, query).run()
+            with (
+                self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log,
+                closing(Arrivals(self.client, self.pause)) as arrivals,
+            ):
+                Steps(self, log, query).run(arrivals)
 
     def _resolved_query(self) -> LiveQuery:
         """Return the query, once all its tables exist."""
@@ -175,7 +179,7 @@ class Steps:
             values = results.json_of(pa.Table.from_batches(batches, table.schema))
         self._kept = results.KeptResult(results.from_topic(keys, values))
 
-    def run(self) -> None:
+    def run(self, arrivals: Arrivals) -> None:
         """Take steps until the run is stopped, or has reached `until`."""
         runner = self._runner
         while True:
@@ -193,7 +197,10 @@ class Steps:
             runner.note_begun()
             if runner.until is not None:
                 return
-            runner.pause(self._pace.rest(monotonic()))
+            if seconds := self._pace.rest(monotonic()):
+                runner.pause(seconds)
+            else:
+                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic()))
             self._do_chores()
 
     def settle(self) -> None:

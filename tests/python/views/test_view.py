@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs import service
-from strandline._views.pace import POLL, Pace
+from strandline._views.pace import Pace
 from support.brokers import strandline_binary
 from support.views import put, rows, stepped
 from support.waiting import until
@@ -183,13 +183,13 @@ def test_every_runs_the_query_without_new_records(cluster: sl.Cluster) -> None:
 def test_a_step_rests_as_long_as_its_query_and_a_check_takes_a_tenth() -> None:
     pace = Pace(None)
     pace.note_step(10.0, 10.01, 0.005)
-    assert math.isclose(pace.rest(10.01), 0.09)
+    assert math.isclose(pace.rest(10.01), 0.005)
     pace.note_step(20.0, 23.0, 2.0)
     assert pace.rest(23.0) == 2.0
     pace.note_check(30.0, 32.0)
     assert not pace.is_check_due(99.0)
     pace.note_step(40.0, 43.0, None)
-    assert pace.rest(43.0) == POLL
+    assert pace.rest(43.0) == 0
     assert not pace.is_check_due(49.9)
     assert pace.is_check_due(50.0)
     assert not pace.is_whole_due(1e9)

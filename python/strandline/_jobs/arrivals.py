@@ -1,0 +1,89 @@
+"""Wakes a job that has caught up when a record arrives.
+
+A consumer keeps a fetch waiting at the brokers. Its records are only a signal, and are dropped: the step reads by the
+offsets of the job's state. So a signal that is lost only delays a step until the job's next look.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any
+
+from strandline import errors
+from strandline._clock import monotonic
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from strandline._strandline import Consumer
+
+LOG = logging.getLogger("strandline")
+# How often a job looks at its inputs without a signal, in seconds. New partitions and deletions give none.
+LOOK = 0.1
+# How often a wait checks whether the job was stopped, in seconds.
+_SLICE = 0.025
+# The consumer has no group, whatever the client's configs say, and a fetch returns with the first record batch.
+_CONFIGS = {
+    "group.id": "",
+    "enable.auto.commit": False,
+    "auto.offset.reset": "latest",
+    "allow.auto.create.topics": False,
+    "isolation.level": "read_committed",
+    "fetch.min.bytes": 1,
+    "max.partition.fetch.bytes": 1,
+    "max.poll.records": 100,
+}
+
+
+class Arrivals:
+    """Waits for committed records. It connects at its first wait, so a job that never catches up pays nothing."""
+
+    def __init__(self, client: Any, pause: Callable[[float], object]) -> None:
+        """Create it. `pause` waits, and may raise to end a wait."""
+        self._client = client
+        self._pause = pause
+        self._consumer: Consumer | None = None
+        self._assigned: set[tuple[str, int]] = set()
+
+    def close(self) -> None:
+        """Close the connections."""
+        if self._consumer is not None:
+            self._consumer.close()
+
+    def wait(self, ends: Mapping[tuple[str, int], int], seconds: float = LOOK) -> None:
+        """Wait until a topic's partition has a record at or after its offset in `ends`, at most `seconds`."""
+        deadline = monotonic() + seconds
+        if not ends:
+            self._pause(seconds)
+            return
+        try:
+            consumer = self._consumer_of(ends)
+            while (left := deadline - monotonic()) > 0:
+                self._pause(0)
+                if _has_news(consumer, ends, min(left, _SLICE)):
+                    return
+        except errors.KafkaError as error:
+            # The job's own requests decide what an error means.
+            LOG.debug("could not wait for records: %s", error)
+            self._pause(max(0.0, deadline - monotonic()))
+
+    def _consumer_of(self, ends: Mapping[tuple[str, int], int]) -> Consumer:
+        """Return the consumer, with these partitions assigned."""
+        if self._consumer is None:
+            self._consumer = self._client.consumer(config=_CONFIGS)
+        if ends.keys() != self._assigned:
+            self._consumer.assign([TopicPartition(*key) for key in ends])
+            for key in ends.keys() - self._assigned:
+                self._consumer.seek(TopicPartition(*key), ends[key])
+            self._assigned = set(ends)
+        return self._consumer
+
+
+def _has_news(consumer: Consumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+    """Poll once, and return whether a record is new. A consumer that is behind the job skips to the job's offset."""
+    positions = {(it.topic, it.partition): it.offset + 1 for it in consumer.poll(timeout=seconds)}
+    for key, position in positions.items():
+        if position < ends[key]:
+            consumer.seek(TopicPartition(*key), ends[key])
+    return any(position > ends[key] for key, position in positions.items())

@@ -1,0 +1,115 @@
+"""When a job begins a step: at once if a record arrives, and after a rest if records keep arriving."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+import strandline as sl
+from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.pace import StepPace
+
+# Longer than the timeout of a test, so only a record can end such a wait.
+FOR_EVER = 1000.0
+
+
+def rests(duration: float, gap: float, count: int) -> list[float]:
+    """Return the rest after each step of a job whose next record arrives `gap` after a step."""
+    pace = StepPace()
+    now = 0.0
+    found = []
+    for _ in range(count):
+        pace.note_step(now, now + duration)
+        found.append(pace.rest(now + duration))
+        now += duration + max(gap, found[-1])
+    return found
+
+
+def test_records_with_gaps_never_wait() -> None:
+    assert set(rests(duration=0.01, gap=0.11, count=1000)) == {0}
+
+
+@pytest.mark.parametrize(("duration", "rest"), [(0.002, 0.04), (0.01, 0.1), (5.0, 0.1)])
+def test_a_steady_stream_is_paced_by_the_cost_of_its_steps(duration: float, rest: float) -> None:
+    found = rests(duration, gap=0, count=100)
+    assert found[:10] == [0] * 10
+    assert found[-1] == pytest.approx(rest)
+
+
+def test_a_backlog_leaves_no_debt() -> None:
+    pace = StepPace()
+    for second in range(100):
+        pace.note_step(second, second + 1)
+    assert pace.rest(100) == pytest.approx(0.1)
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster() as cluster:
+        cluster.create_topic("in", num_partitions=2)
+        yield cluster
+
+
+def test_a_committed_record_ends_a_wait(cluster: sl.Cluster) -> None:
+    is_waiting = threading.Event()
+    with (
+        closing(Arrivals(cluster, lambda _: is_waiting.set())) as arrivals,
+        cluster.producer(transactional_id="writer") as producer,
+    ):
+        waiter = threading.Thread(target=arrivals.wait, args=({("in", 0): 0, ("in", 1): 0}, FOR_EVER), daemon=True)
+        waiter.start()
+        is_waiting.wait()
+        with producer.transaction():
+            producer.send("in", "a", partition=1).result()
+            assert waiter.is_alive()
+        waiter.join()
+
+
+def test_records_that_the_job_has_read_end_no_wait(cluster: sl.Cluster) -> None:
+    checks = []
+
+    def send_at_the_third_check(_: float) -> None:
+        checks.append(None)
+        if len(checks) == 3:
+            producer.send("in", "new", partition=0)
+
+    with cluster.producer(linger_ms=0) as producer, closing(Arrivals(cluster, send_at_the_third_check)) as arrivals:
+        arrivals.wait({("in", 0): 0}, 0)
+        for _ in range(5):
+            producer.send("in", "read", partition=0).result()
+        arrivals.wait({("in", 0): 5}, FOR_EVER)
+        assert len(checks) >= 3
+
+
+def test_a_wait_uses_no_group_and_creates_no_topic(cluster: sl.Cluster) -> None:
+    with (
+        sl.connect(cluster.bootstrap_servers, group_id="of-the-client") as client,
+        closing(Arrivals(client, lambda _: None)) as arrivals,
+    ):
+        cluster.producer().send("in", "a", partition=0).result()
+        arrivals.wait({("in", 0): 0, ("deleted", 0): 0}, FOR_EVER)
+    assert cluster.topics() == ["in"]
+    assert not cluster.admin().list_offsets("of-the-client")
+
+
+@pytest.mark.parametrize("kind", ["pipeline", "view"])
+def test_a_record_wakes_a_job(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    is_waiting = threading.Event()
+    wait = Arrivals.wait
+
+    def wait_without_looking(self: Arrivals, ends: dict[tuple[str, int], int], _: float) -> None:
+        is_waiting.set()
+        wait(self, ends, FOR_EVER)
+
+    monkeypatch.setattr(Arrivals, "wait", wait_without_looking)
+    pipeline = cluster.pipeline("job", "SELECT n FROM numbers", inputs={"numbers": "in"}, output="job")
+    view = cluster.view("job", 'SELECT n FROM "in"', key="n")
+    with cluster.producer(linger_ms=0) as producer:
+        producer.send("in", {"n": 0}).result()
+        with (pipeline if kind == "pipeline" else view).start():
+            is_waiting.wait()
+            with cluster.topic("job").stream("earliest", max_wait=0) as output:
+                for number in range(3):
+                    assert next(output)["value"].to_pylist() == [b'{"n":%d}' % number]
+                    producer.send("in", {"n": number + 1}, partition=number % 2)
