@@ -6,13 +6,14 @@ tables, to which changes are appended. The tables are rewritten once most of the
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE
+from strandline._arrow import FALSE, TRUE, empty_table, integer, integers, text
+from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE, count_before
 from strandline._scans.last_rows import last_of_each_key
 
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 # Tables of so many rows are not joined, because a column of text holds 2 GiB at most.
 _FULL = 1 << 18
+_COMMA = text(",").cast(pa.large_binary())
+_NULL = text("\\N").cast(pa.large_binary())
 
 
 def as_bytes(values: Any) -> Any:
@@ -32,8 +35,11 @@ def as_bytes(values: Any) -> Any:
 
 def identities(columns: Iterable[Any]) -> Any:
     r"""Return bytes that are equal for equal keys: the texts of the columns between commas, and `\N` for null."""
-    texts = (pc.replace_substring(pc.replace_substring(as_bytes(it), "\\", "\\\\"), ",", "\\,") for it in columns)
-    return pc.binary_join_element_wise(*(it.fill_null(b"\\N") for it in texts), pa.scalar(b",", pa.large_binary()))
+    texts = []
+    for column in columns:
+        escaped = pc.replace_substring(pc.replace_substring(as_bytes(column), "\\", "\\\\"), ",", "\\,")
+        texts.append(escaped.fill_null(_NULL))
+    return texts[0] if len(texts) == 1 else pc.binary_join_element_wise(*texts, _COMMA)
 
 
 class KeyedRows:
@@ -55,18 +61,32 @@ class KeyedRows:
 
     def get(self, keys: Any = None) -> pa.Table:
         """Return the rows of these distinct keys, or of all, in the order in which they were put."""
-        found = self._positions.values() if keys is None else map(self._positions.get, keys.to_pylist())
-        positions, parts, first = sorted(it for it in found if it is not None), [], 0
+        if keys is None:
+            return self._at(self._positions.values())
+        return self._at(map(self._positions.get, keys.to_pylist(), repeat(-1)))
+
+    def some(self, most: int) -> pa.Table:
+        """Return the rows of up to so many keys."""
+        return self._at(islice(self._positions.values(), most))
+
+    def _at(self, found: Iterable[int]) -> pa.Table:
+        """Return the rows at these positions, in ascending order. A negative position has no row."""
+        positions = integers(list(found)).sort()
+        parts = []
+        first = 0
+        start = count_before(positions, 0)
         for table in self._tables:
-            if own := positions[bisect_left(positions, first) : bisect_left(positions, first + table.num_rows)]:
-                parts.append(table.take(pc.subtract(pa.array(own, pa.int64()), first)))
+            end = count_before(positions, first + table.num_rows)
+            if start < end:
+                parts.append(table.take(pc.subtract(positions[start:end], integer(first))))
             first += table.num_rows
-        return pa.concat_tables(parts) if parts else self.schema.empty_table()
+            start = end
+        return pa.concat_tables(parts) if parts else empty_table(self.schema)
 
     def put(self, rows: pa.Table) -> None:
         """Replace the rows of keys, or delete those with `TOMBSTONE`, and note the change."""
         if TOMBSTONE not in rows.column_names:
-            rows = rows.append_column(TOMBSTONE, pa.repeat(False, rows.num_rows))
+            rows = rows.append_column(TOMBSTONE, pa.repeat(FALSE, rows.num_rows))
         if rows.num_rows:
             self.changes.append(self.restore(rows))
 
@@ -91,7 +111,10 @@ class KeyedRows:
 
     def is_expired(self, rows: pa.Table, times: Any) -> Any:
         """Return for each row whether its `ttl` has passed at a time."""
-        return pc.less_equal(pc.add(rows[TIME], pa.scalar(self.ttl, pa.int64())), times).fill_null(False)
+        if self.ttl is None:
+            return pa.repeat(FALSE, rows.num_rows)
+        times = integer(times) if isinstance(times, int) else times
+        return pc.less_equal(pc.add(rows[TIME], integer(self.ttl)), times).fill_null(FALSE)
 
     def advance(self, clock: int) -> None:
         """Move the clock. Expired keys are deleted once for each `ttl`, so each row is looked at twice at most."""
@@ -99,4 +122,4 @@ class KeyedRows:
         if self.ttl is not None and self.clock >= self._swept_at + self.ttl:
             rows, self._swept_at = self.get(), self.clock
             rows = rows.filter(self.is_expired(rows, self.clock))
-            self.put(rows.append_column(TOMBSTONE, pa.repeat(True, rows.num_rows)))
+            self.put(rows.append_column(TOMBSTONE, pa.repeat(TRUE, rows.num_rows)))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import FALSE, empty_table, integer
 from strandline._pipelines.fields import concat
 from strandline._pipelines.keyed import KeyedRows, identities
 from strandline._pipelines.lanes import KEY, NEVER, TIME, TOMBSTONE, visible
@@ -72,7 +73,7 @@ class Memory:
             given[name] = self._given(name, call, empty)[0]
             shown[name] = given[name]
             if self._is_keyed(name, empty):
-                seen, others = self._seen(name, call), state.get()[:most]
+                seen, others = self._seen(name, call), state.some(most)
                 is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
@@ -99,23 +100,28 @@ class Memory:
 
     def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
         """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
-        parts, rows = [pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}).empty_table()], self.rows[name]
+        parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
         for of, table in ((of, table) for of, tables in call.rows.items() for table in tables):
-            table, times = moments(self.spec, call, table) if rows.ttl else (table, pa.repeat(NEVER, table.num_rows))
+            if rows.ttl:
+                table, times = moments(self.spec, call, table)
+            else:
+                times = pa.repeat(integer(NEVER), table.num_rows)
             columns = (self._typed(name, table, it, f"input {of!r}") for it in self.spec.states[name].key)
             keys = identities(columns) if has_keys else pa.nulls(table.num_rows, pa.large_binary())
-            parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, rows.clock)}))
+            parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(rows.clock))}))
         return pa.concat_tables(parts)
 
     def _given(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
-        """Return the rows of a state for a call, and the first and the last moment of each key, or of the key null."""
+        """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
-        spans = (
-            self._seen(name, call, is_keyed).group_by(KEY, use_threads=False).aggregate([(TIME, "min"), (TIME, "max")])
-        )
-        spans = pa.table({KEY: spans[KEY], "first": spans[f"{TIME}_min"], "last": spans[f"{TIME}_max"]})
+        seen = self._seen(name, call, is_keyed)
+        spans = pa.table({KEY: pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
         if state.ttl is not None:
+            for side, order in (("first", "ascending"), ("last", "descending")):
+                ordered = seen.sort_by([(TIME, order)])
+                found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
+                spans = spans.append_column(side, ordered[TIME].take(found))
             rows = rows.filter(pc.invert(state.is_expired(rows, _at(spans, "first", rows[KEY], state.clock))))
         return rows, spans
 
@@ -126,7 +132,7 @@ class Memory:
             self._warn_of_unseen(name, changes[0], spans)
         if state.ttl is not None and is_keyed:
             # Each row of a key renews it, also if the result leaves it as it is.
-            changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(False, given.num_rows)))
+            changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
         if changes:
             rows = pa.concat_tables(changes)
             if state.ttl is not None:
@@ -140,7 +146,7 @@ class Memory:
         """Return a result with the columns of a state."""
         state, what, count = self.spec.states[name], f"the result for {name}", result.num_rows
         marker = self.spec.tombstones_of(name)
-        is_deleted = result[marker].fill_null(False) if marker in result.column_names else pa.repeat(False, count)
+        is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
         if missing := [it for it in needed if it not in result.column_names]:
             raise PipelineError(f"{what} lacks the column {missing[0]!r} of its state: it has {result.column_names}")
@@ -169,4 +175,5 @@ def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Ca
 def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
     """Return the first or the last moment of each key; for a key without rows that of the whole call."""
     whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
-    return spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks())).fill_null(clock if whole is None else whole)
+    moments_of_keys = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
+    return moments_of_keys.fill_null(integer(clock if whole is None else whole))

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import TRUE
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
@@ -84,4 +86,4 @@ def for_parquet(table: pa.Table) -> pa.Table:
 
 def row_numbers(count: int) -> pa.Array:
     """Return the numbers from 0 to before `count`. pyarrow has `arange` only from version 21 on."""
-    return pc.indices_nonzero(pa.repeat(True, count)).cast(pa.int64())
+    return pc.indices_nonzero(pa.repeat(TRUE, count)).cast(pa.int64())

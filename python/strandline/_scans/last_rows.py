@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import combined, integer
 from strandline._scans.arrays import row_numbers
 
 if TYPE_CHECKING:
@@ -29,8 +30,15 @@ class Names(NamedTuple):
 
 def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
     """Return the last row of each key that is not null, in their order."""
-    numbered = pa.table({"key": keys, "row": row_numbers(rows.num_rows)}).drop_null()
-    return rows.take(numbered.group_by("key", use_threads=False).aggregate([("row", "max")])["row_max"].sort())
+    # This takes a third of the time of `group_by`.
+    encoded = pc.dictionary_encode(combined(keys))
+    if len(encoded.dictionary) == rows.num_rows:
+        return rows
+    backwards = pc.subtract(integer(rows.num_rows - 1), row_numbers(rows.num_rows))
+    numbers = row_numbers(len(encoded.dictionary)).cast(encoded.indices.type)
+    # `index_in` finds the first row of each key.
+    found = pc.index_in(numbers, encoded.indices.take(backwards))
+    return rows.take(backwards.take(found).sort())
 
 
 class LastRows:
@@ -51,7 +59,7 @@ class LastRows:
         parts = [last_of_each_key(rows, rows[key])]
         if (known := self.records) is not None:
             has_key = pc.is_in(known[key], parts[0][key])
-            is_replaced = pc.and_(has_key, pc.equal(known[self._names.partition], partition))
+            is_replaced = pc.and_(has_key, pc.equal(known[self._names.partition], integer(partition)))
             self._has_moved_keys |= bool(pc.any(pc.xor(has_key, is_replaced)).as_py())
             parts.insert(0, known.filter(pc.invert(is_replaced)))
         self.records, self._rows = self._concat(parts), None
