@@ -6,6 +6,8 @@ import base64
 
 import pyarrow as pa
 
+from strandline._arrow import empty_table
+
 
 def to_text(schema: pa.Schema) -> str:
     """Return a schema as a state has it."""
@@ -28,7 +30,7 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
             raise ValueError(f"column {field.name!r} was written as {earlier}, and has the type {field.type}")
     if rows.schema.equals(known) or not known.names:
         return rows
-    return pa.concat_tables([known.empty_table(), rows], promote_options="permissive")
+    return pa.concat_tables([empty_table(known), rows], promote_options="permissive")
 
 
 def _fits(known: pa.DataType, new: pa.DataType) -> bool:

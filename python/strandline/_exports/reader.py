@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import text
 from strandline._exports import deletions, folders
 from strandline._exports.specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
 from strandline._jobs.topics import OF_RECORDS
@@ -154,7 +155,7 @@ class Reader:
         for name, content in scan.columns:
             if content == "error":
                 reasons = pc.struct_field(table[name], "reason").cast(pa.string())
-                own[_REASON] = pc.binary_join_element_wise("it cannot be decoded", reasons, ": ")
+                own[_REASON] = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
             elif name.startswith(OWN):
                 own[name] = table[name]
             else:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from strandline._arrow import as_table
 from strandline._jobs.log import STATE_CONFIGS
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
@@ -73,7 +74,7 @@ class Changelog:
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic.scan(self.first, end, partitions=[0], columns=columns, tombstones=TOMBSTONE, **options)
         for batch in scan.to_batches():
-            rows.restore(pa.table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
+            rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:
         """Return the state as plain values."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import as_table
 from strandline._pipelines.specs import OF_RECORDS, PipelineError
 from strandline._scans.arrays import alike_names, has, parts_of, replaced
 from strandline._sending import duck
@@ -97,7 +98,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     for column, kind in zip(relation.columns, kinds, strict=True):
         for sentence in duck.wrong_exports(column, kind):
             raise PipelineError(sentence)
-    table = replaced(pa.table(relation), _lacks_keys, _with_text_keys)
+    table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
             sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB knows"

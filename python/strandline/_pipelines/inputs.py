@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._arrow import empty_table, text
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._pipelines.columns import shaped
 from strandline._pipelines.fields import (
@@ -377,7 +378,7 @@ class Reader:
         own[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
-            own[ERROR] = pc.binary_join_element_wise("undecodable", reasons, ": ")
+            own[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
         table = self._without_errors(table)
         if self.options["value_format"] != "json" and self._has_fields:
             table = self._with_known_fields(table)
@@ -448,7 +449,7 @@ class Reader:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
         own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
         scanned = table.schema
-        table = concat([table.select(own).slice(0, 0), known.empty_table(), table])
+        table = concat([table.select(own).slice(0, 0), empty_table(known), table])
         self._warn_of_texts(of_several_types(known, scanned, table.schema))
         unprefixed = {f"value.{name}": name for name in OF_RECORDS}
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import FALSE, integer, integers, null, text
 from strandline._pipelines.grid import DAY
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ NEVER, ENDLESS = -(2**62), 2**62
 AHEAD = 5 * 60_000
 LATE, AFTER_MOVE, AFTER_WATERMARK = "late", "late after an idle move", "late after a watermark"
 NO_TIME, TOO_EARLY = "no time", "more than 5 minutes ahead of the record's timestamp"
+_NULL = null(pa.int64())
 
 
 class Published(NamedTuple):
@@ -61,7 +63,7 @@ def visible(table: pa.Table) -> pa.Table:
 
 def floor(times: Any, grid: Grid) -> Any:
     """Round an array of times down to the starts of their windows."""
-    size = grid.size if grid.is_fixed else DAY
+    size = integer(grid.size if grid.is_fixed else DAY)
     starts = pc.multiply(pc.divide(times, size), size)
     if pc.any(is_negative := pc.greater(starts, times)).as_py():
         starts = pc.if_else(is_negative, pc.subtract(starts, size), starts)
@@ -70,10 +72,10 @@ def floor(times: Any, grid: Grid) -> Any:
     # At most two windows begin during a day of UTC, so each time is in one of three windows.
     days = pc.unique(starts).drop_null()
     index, bounds = pc.index_in(starts, days), [grid.floor(day) for day in days.to_pylist()]
-    starts = pa.array(bounds, pa.int64()).take(index)
+    starts = integers(bounds).take(index)
     for _ in range(2):
         bounds = [grid.end(bound) for bound in bounds]
-        later = pa.array(bounds, pa.int64()).take(index)
+        later = integers(bounds).take(index)
         starts = pc.if_else(pc.greater_equal(times, later), later, starts)
     return starts
 
@@ -85,7 +87,12 @@ def between(rows: pa.Table, start: int, end: int = ENDLESS) -> pa.Table:
         return rows.slice(0, 0)
     if start <= found["min"] and found["max"] < end:
         return rows
-    return rows.filter(pc.and_(pc.greater_equal(rows[TIME], start), pc.less(rows[TIME], end)))
+    return rows.filter(is_within(rows[TIME], start, end))
+
+
+def is_within(numbers: Any, start: int, end: int) -> Any:
+    """Return for each number whether it is from `start` to before `end`."""
+    return pc.and_(pc.greater_equal(numbers, integer(start)), pc.less(numbers, integer(end)))
 
 
 def count_before(column: Any, value: int) -> int:
@@ -95,8 +102,8 @@ def count_before(column: Any, value: int) -> int:
 
 def plausible(rows: pa.Table) -> Any:
     """Return the times of rows, with null for each that must not advance a clock."""
-    is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], AHEAD)), rows[ERROR].is_valid())
-    return pc.if_else(is_wrong.fill_null(False), None, rows[TIME]) if pc.any(is_wrong).as_py() else rows[TIME]
+    is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], integer(AHEAD))), rows[ERROR].is_valid())
+    return pc.if_else(is_wrong.fill_null(FALSE), _NULL, rows[TIME]) if pc.any(is_wrong).as_py() else rows[TIME]
 
 
 @dataclass
@@ -194,11 +201,10 @@ class Lane:
         """Return the times of rows, with null for those whose clock is a watermark."""
         if self.span[1] <= rows[OFFSET][0].as_py():
             return times
-        return pc.if_else(self._is_in_span(rows), None, times)
+        return pc.if_else(self._is_in_span(rows), _NULL, times)
 
     def _is_in_span(self, rows: pa.Table) -> Any:
-        offsets = rows[OFFSET].combine_chunks()
-        return pc.and_(pc.greater_equal(offsets, self.span[0]), pc.less(offsets, self.span[1]))
+        return is_within(rows[OFFSET].combine_chunks(), *self.span)
 
     def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> tuple[Any, Any]:
         """Advance the clock. Return why each row is rejected, and the clock before it.
@@ -209,25 +215,26 @@ class Lane:
         def reject(condition: Any, reason: Any) -> Any:
             if not pc.any(condition).as_py():
                 return reasons
-            return pc.coalesce(reasons, pc.if_else(condition, reason, pa.scalar(None, pa.string())))
+            return pc.coalesce(reasons, pc.if_else(condition, reason, null(pa.string())))
 
         times, reasons = rows[TIME].chunk(0), rows[ERROR].chunk(0)
-        reasons = reject(times.is_null(), NO_TIME)
-        reasons = reject(pc.greater(times, pc.add(rows[STAMP].chunk(0), AHEAD)), TOO_EARLY)
+        reasons = reject(times.is_null(), text(NO_TIME))
+        reasons = reject(pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(AHEAD))), text(TOO_EARLY))
         counted = self.own(
-            rows, times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, None)
+            rows, times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
         )
-        clocks = pc.cumulative_max(pa.concat_arrays([pa.array([self.clock], pa.int64()), counted.fill_null(NEVER)]))
+        clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))
         self.clock, before = clocks[-1].as_py(), clocks[:-1]
         # Most steps have no row that is out of order by more than `lateness`.
-        if pc.any(pc.less(times, earliest := pc.subtract(before, lateness))).as_py():
-            reasons = reject(pc.less(times, floor(earliest, grid)), LATE)
+        if pc.any(pc.less(times, earliest := pc.subtract(before, integer(lateness)))).as_py():
+            reasons = reject(pc.less(times, floor(earliest, grid)), text(LATE))
         if moves := self.moves + marks:
             cuts = [0, *(count_before(rows[OFFSET].chunk(0), offset) for offset, _ in moves), len(times)]
             frontiers = [NEVER, *(grid.floor(clock - lateness) for _, clock in moves)]
-            runs = [pa.repeat(it, end - start) for it, (start, end) in zip(frontiers, pairwise(cuts), strict=True)]
+            lengths = [end - start for start, end in pairwise(cuts)]
+            runs = [pa.repeat(it, length) for it, length in zip(integers(frontiers), lengths, strict=True)]
             is_late = pc.less(times, moved := pa.concat_arrays(runs))
-            reasons = reject(is_late, pc.if_else(self._is_in_span(rows), AFTER_WATERMARK, AFTER_MOVE))
+            reasons = reject(is_late, pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE)))
             # A restart needs only the watermarks that have made a row late, and a backfill has thousands.
             needed = {*pc.unique(moved.filter(is_late)).to_pylist(), frontiers[-1]}
             self.moves = self.moves + [move for move in marks if grid.floor(move[1] - lateness) in needed]

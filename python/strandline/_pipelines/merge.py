@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import integer
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import ENDLESS, NEVER, OFFSET, OWN, count_before, plausible, visible
 
@@ -25,7 +26,8 @@ RANK = OWN + "rank"
 
 def ranked(rows: pa.Table, before: int = NEVER) -> pa.Table:
     """Add the rank to rows of one partition. `before` is the rank of the row before them."""
-    return rows.append_column(RANK, pc.cumulative_max(plausible(rows).fill_null(NEVER), start=before))
+    times = plausible(rows).fill_null(integer(NEVER))
+    return rows.append_column(RANK, pc.cumulative_max(times, start=integer(before)))
 
 
 def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:

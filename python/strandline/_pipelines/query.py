@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import as_table, integer, integers
 from strandline._optional import needs
 from strandline._pipelines import untyped
 from strandline._pipelines.duck import durations, for_sql, of_relation
@@ -110,7 +111,7 @@ def to_table(
     converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
-    table = pa.table(converted)
+    table = as_table(converted)
     if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
         raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
     if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
@@ -198,8 +199,8 @@ class Query:
         if grid is None:
             return self._results(inputs)
         if self.wants_windows:
-            bounds = pa.array(grid.boundaries(call.start, call.end), pa.int64())
-            starts, ends = (it.cast(_instant(grid)) for it in (bounds[:-1], pc.add(bounds[1:], spec.overlap)))
+            bounds = integers(grid.boundaries(call.start, call.end))
+            starts, ends = (it.cast(_instant(grid)) for it in (bounds[:-1], pc.add(bounds[1:], integer(spec.overlap))))
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
         results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
@@ -462,5 +463,5 @@ def _with_ends(table: pa.Table, grid: Grid, overlap: int) -> pa.Table:
     if "window_end" in table.column_names:
         return table
     starts = pc.unique(table["window_start"])
-    ends = pa.array([grid.end(start) + overlap for start in starts.cast(pa.int64()).to_pylist()], starts.type)
+    ends = integers(grid.end(start) + overlap for start in starts.cast(pa.int64()).to_pylist()).cast(starts.type)
     return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._arrow import empty_table, integer, text
 from strandline._jobs.arrivals import LOOK
 from strandline._jobs.display import newest_rows
 from strandline._jobs.pace import StepPace
@@ -383,7 +384,7 @@ class Steps:
             try:
                 empty = {name: reader.empty() for name, reader in self.readers.items()}
                 tables = {name: empty[name] for name in self.tables}
-                tables |= {name: state.schema.empty_table() for name, state in self.spec.states.items()}
+                tables |= {name: empty_table(state.schema) for name, state in self.spec.states.items()}
                 query(Call({name: [] for name in self.spec.rows}), empty, tables)
             except errors.KafkaError:
                 raise
@@ -503,9 +504,9 @@ class Steps:
 
     def _log_rejections(self, rows: pa.Table) -> None:
         """Log the first rejected row of each input and kind."""
-        kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), 0)
+        kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), integer(0))
         for kind in pc.unique(kinds).to_pylist():
-            at = pc.index(kinds, kind).as_py()
+            at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
             name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
             sentence = f"rejects the record at offset {offset} of {topic}-{partition} ({reason})"
             sentence += f": it and any more are in {self.spec.rejected_topic}"

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._arguments import convert
+from strandline._arrow import combined, integer, null
 
 # Times beyond the years 1 to 9999 are taken for none.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
@@ -60,7 +61,7 @@ def is_time(kind: pa.DataType) -> bool:
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
     """Parse ISO 8601, or numbers of a unit. A time without a zone is in UTC, and any other text is null."""
-    texts = texts.cast(pa.large_string()).combine_chunks()
+    texts = combined(texts.cast(pa.large_string()))
     if unit is not None:
         is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
         numbers = pc.if_else(is_number, texts, None).cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
@@ -70,7 +71,7 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
         return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
     # Arrow casts the usual forms without making Python objects.
     if pc.all(pc.ascii_is_decimal(texts)).as_py() and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS:
-        return pc.multiply(texts.cast(pa.int64()), 1000).cast(_PARSED)
+        return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
     for zone in ("UTC", None):
         # One text shows the form, because a cast that fails for all of them is slow.
         with suppress(pa.ArrowInvalid):
@@ -100,5 +101,5 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
         if found["min"] is None or (found["min"] >= _FIRST and found["max"] <= _LAST):
             return times
     times = pc.floor(times.cast(pa.float64(), safe=False))
-    is_valid = pc.and_(pc.greater_equal(times, float(_FIRST)), pc.less_equal(times, float(_LAST)))
-    return pc.if_else(is_valid, times, None).cast(pa.int64())
+    is_valid = pc.and_(pc.greater_equal(times, integer(_FIRST)), pc.less_equal(times, integer(_LAST)))
+    return pc.if_else(is_valid, times, null(times.type)).cast(pa.int64())

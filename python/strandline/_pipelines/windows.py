@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import integer
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import (
     CLOCK,
@@ -31,6 +32,7 @@ from strandline._pipelines.lanes import (
     Lane,
     between,
     floor,
+    is_within,
     plausible,
 )
 from strandline._pipelines.merge import RANK, merged
@@ -64,9 +66,9 @@ class Start:
     def without_earlier(self, topic: str, partition: int, rows: pa.Table) -> pa.Table:
         """Return the rows of a partition that are not before this start."""
         if self.since > NEVER:
-            rows = rows.filter(pc.greater_equal(rows[STAMP], self.since))
+            rows = rows.filter(pc.greater_equal(rows[STAMP], integer(self.since)))
         if (first := self.ahead.get(topic, {}).get(str(partition))) is not None:
-            rows = rows.filter(pc.greater_equal(rows[OFFSET], first))
+            rows = rows.filter(pc.greater_equal(rows[OFFSET], integer(first)))
         return rows
 
 
@@ -93,7 +95,7 @@ class Call:
         for name, tables in self.rows.items():
             if spec.grid is None or spec.sessions is not None:
                 timed = (moments(spec, self, table) for table in tables)
-                parts = (it.filter(pc.and_(pc.greater_equal(at, start), pc.less(at, end))) for it, at in timed)
+                parts = (it.filter(is_within(at, start, end)) for it, at in timed)
             else:
                 parts = (between(it, start - spec.rows[name].before, end + spec.after(name)) for it in tables)
             rows[name] = [part for part in parts if part.num_rows]
@@ -237,7 +239,8 @@ class Windows:
         accepted = rows
         if self.spec.grid is None:
             reasons = rows[ERROR]
-            lane.clock = max(lane.clock, pc.max(lane.own(rows, plausible(rows)).fill_null(NEVER)).as_py())
+            times = lane.own(rows, plausible(rows)).fill_null(integer(NEVER))
+            lane.clock = max(lane.clock, pc.max(times).as_py())
         else:
             rows = rows.combine_chunks()
             reasons, clocks = lane.check(rows, self.spec.grid, self.spec.lateness, marks)
@@ -259,7 +262,8 @@ class Windows:
 
     def _reported(self, key: Key, rows: pa.Table) -> pa.Table | None:
         """Return the rejected rows that neither an earlier run nor another input of the same records reports."""
-        rows = rows.filter(pc.and_(rows[REASON].is_valid(), pc.greater_equal(rows[OFFSET], self.lanes[key].checked)))
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.lanes[key].checked))
+        rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
         if (first := self.spec.first_like(key[0])) != key[0]:
             rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
             if self.spec.rows[first].options.get("columns") == self.spec.rows[key[0]].options.get("columns"):

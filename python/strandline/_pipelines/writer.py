@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
+from strandline._arrow import FALSE, integers, text
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
 from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
@@ -61,10 +62,10 @@ def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
         if TEXT + column in rows.column_names:
             row = row.set_column(at, column, rows[TEXT + column])
     row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
-    columns = {"input": pa.repeat(name, rows.num_rows), "topic": pa.repeat(topic, rows.num_rows)}
+    columns = {"input": pa.repeat(text(name), rows.num_rows), "topic": pa.repeat(text(topic), rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
     if row.num_columns:
-        is_large = pa.array(_large(row), pa.bool_())
+        is_large = integers(_large(row)).cast(pa.bool_())
         parts = [column.combine_chunks() for column in row.columns]
         columns["row"] = pa.StructArray.from_arrays(parts, row.column_names, mask=is_large)
     return pa.table(columns)
@@ -144,8 +145,8 @@ class StepWriter(StateLog[PipelineState]):
             self.send(self.spec.rejected_topic, table)
         records = dict.fromkeys(self._retired, retirement(self.spec.name))
         records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
-        for topic, (key, text) in records.items():
-            self.send_text(topic_of(topic), key, text)
+        for topic, (key, value) in records.items():
+            self.send_text(topic_of(topic), key, value)
         for topic in self._cleared:
             self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
         outputs = {topic: asdict(mark) for topic, mark in marks.items()}
@@ -159,7 +160,7 @@ class StepWriter(StateLog[PipelineState]):
         if marker not in table.column_names:
             marker = None
         keys = spec.keys_of(topic)
-        if marker is not None and pc.all(table[marker].fill_null(False)).as_py():
+        if marker is not None and pc.all(table[marker].fill_null(FALSE)).as_py():
             # A result that only deletes may have only keys, which must not become the topic's schema.
             self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
             return

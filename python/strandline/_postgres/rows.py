@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import FALSE, integer, null, text
 from strandline._jobs.topics import OF_RECORDS
 from strandline._postgres.database import quoted
 from strandline._postgres.state import BYTEA, TIMESTAMP, TIMESTAMPTZ
@@ -29,7 +30,7 @@ STEP_BYTES = 128 << 20
 _SCANNED_ROWS = 8192
 # The columns that a scan adds to the row of a change.
 _OF_CHANGES = ("op", "source_time")
-_NO_TEXT = pa.scalar(None, pa.string())
+_NO_TEXT = null(pa.string())
 
 
 def _text(value: object) -> str | None:
@@ -114,7 +115,7 @@ class Reader:
             if field in chosen and rows[f"c{at}"].null_count == count:
                 self.empty_fields.add(field)
         rows = rows if self.spec.key else rows.filter(pc.invert(rows["deleted"]))
-        turns = pc.cumulative_sum(pa.repeat(1, rows.num_rows))
+        turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
         return rows.append_column("turn", turns), count, ends
 
     def _batches(self, ranges: Ranges, declared: list[str]) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
@@ -151,14 +152,14 @@ class Reader:
 
     def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: list[str]) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
-        reasons = pc.binary_join_element_wise("it cannot be decoded", reasons, ": ")
+        reasons = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
         deleted = is_tombstone = batch["deleted"]
         if operation:
             # Debezium's JSON converter may write a tombstone as `null`.
             deleted = is_tombstone = pc.and_(batch[operation[0]].is_null(), reasons.is_null())
             if self.spec.key:
-                deleted = pc.or_(deleted, pc.equal(batch[operation[0]], "d").fill_null(False))
+                deleted = pc.or_(deleted, pc.equal(batch[operation[0]], text("d")).fill_null(FALSE))
         if self.spec.key and pc.any(deleted).as_py():
             keys = [self._key_of(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
             for name, column in texts.items():
@@ -169,19 +170,20 @@ class Reader:
                     texts[name] = pc.replace_with_mask(column, is_tombstone, parts)
         for name in self.spec.key:
             problem = f"neither its value nor, for a tombstone, its key has a value for the key column {name}"
-            reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), problem, _NO_TEXT))
+            reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), text(problem), _NO_TEXT))
         columns = {}
         for at, column in enumerate(self.target.written):
-            text = texts[column.name]
+            cells = texts[column.name]
             if column.type == BYTEA:
                 # A capture writes a domain over `bytea` as PostgreSQL's text, which has the prefix already.
-                text = pc.if_else(pc.starts_with(text, "\\x"), text, pc.binary_join_element_wise("\\x", text, ""))
+                prefixed = pc.binary_join_element_wise(text("\\x"), cells, text(""))
+                cells = pc.if_else(pc.starts_with(cells, "\\x"), cells, prefixed)
             elif column.type in (TIMESTAMP, TIMESTAMPTZ):
                 # The server would read the seconds 1700000101 as the first of January of the year 170000.
-                is_count = pc.and_(pc.ascii_is_decimal(text), pc.greater(pc.binary_length(text), 8))
+                is_count = pc.and_(pc.ascii_is_decimal(cells), pc.greater(pc.binary_length(cells), integer(8)))
                 problem = f"column {column.name} has a number, but a time must be ISO 8601"
-                reasons = pc.coalesce(reasons, pc.if_else(is_count, problem, _NO_TEXT))
-            columns[f"c{at}"] = text
+                reasons = pc.coalesce(reasons, pc.if_else(is_count, text(problem), _NO_TEXT))
+            columns[f"c{at}"] = cells
         own = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
         return pa.record_batch(columns | own)
 

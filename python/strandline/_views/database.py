@@ -12,12 +12,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import duckdb
-import pyarrow as pa
 
+from strandline._arrow import as_table
 from strandline._scans.job_tables import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    import pyarrow as pa
 
 # The name of the attached file. It has a space, so that no query means it by accident.
 _FILE = "strandline inputs"
@@ -66,7 +68,7 @@ class Database:
     def fetch(self, statement: str, **tables: pa.Table | pa.RecordBatch) -> pa.Table:
         """Run a statement as `execute` does, and return its rows."""
         with self.registered(**tables):
-            return pa.table(self.connection.sql(statement))
+            return as_table(self.connection.sql(statement))
 
     @contextmanager
     def registered(self, **tables: Any) -> Iterator[None]:

@@ -9,6 +9,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import as_table
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.origins import topic_id
 from strandline._scans import hints, job_tables, names, syntax
@@ -266,11 +267,11 @@ class LiveQuery:
             expressions.append(f"CAST({quoted(name)} AS {carrier_of(name, kind)}) AS {quoted(name)}")
         described = [[name, _text_of(kind)] for name, kind in zip(columns, relation.types, strict=True)]
         if not self._by:
-            return Result(described, pa.table(relation.project(", ".join(expressions))), None)
+            return Result(described, as_table(relation.project(", ".join(expressions))), None)
         group = f"hash({', '.join(quoted(column_of(columns, name, 'by')) for name in self._by)})"
         relation = relation.project(", ".join([*expressions, f"{group} AS {quoted(_GROUP)}"]))
         # An input without the columns of `by` counts whole, so it may give rows of other groups.
-        rows = pa.table(relation.filter(condition.replace("{}", quoted(_GROUP))))
+        rows = as_table(relation.filter(condition.replace("{}", quoted(_GROUP))))
         return Result(described, rows.drop_columns(_GROUP), rows[_GROUP])
 
 

@@ -13,11 +13,13 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import TRUE, combined, integer, null, text
 from strandline._strandline import _json_rows
 
 _ENCODED = pa.schema({"key": pa.large_binary(), "value": pa.large_binary(), "group": pa.uint64()})
 # The kept rows are copied together when they are in so many parts.
 _MAX_CHUNKS = 200
+_NO_GROUP = integer(0).cast(pa.uint64())
 
 
 class Result(NamedTuple):
@@ -43,7 +45,7 @@ class Changes(NamedTuple):
 def json_of(rows: pa.Table) -> pa.Array:
     """Return each row as a JSON object."""
     if not rows.num_columns:
-        return pa.repeat(pa.scalar(b"{}", pa.large_binary()), rows.num_rows)
+        return pa.repeat(text("{}").cast(pa.large_binary()), rows.num_rows)
     return pa.record_batch(_json_rows(rows))[0]
 
 
@@ -65,24 +67,24 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
         counts = pc.value_counts(keys)
         repeated = counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0].as_py().decode()
         raise ValueError(f"several rows of its result have the key {repeated:.300}: key= must identify a row")
-    groups = pa.repeat(pa.scalar(0, pa.uint64()), len(keys)) if result.groups is None else result.groups
+    groups = pa.repeat(_NO_GROUP, len(keys)) if result.groups is None else result.groups
     return pa.table([keys, json_of(rows), groups], schema=_ENCODED)
 
 
 def from_topic(keys: pa.ChunkedArray, values: pa.ChunkedArray | pa.Array) -> pa.Table:
     """Return the rows that a topic has, as `encoded` does. Their groups are unknown. A null equals no value."""
-    groups = pa.repeat(pa.scalar(0, pa.uint64()), len(keys))
+    groups = pa.repeat(_NO_GROUP, len(keys))
     return pa.table([keys.cast(pa.large_binary()), values.cast(pa.large_binary()), groups], schema=_ENCODED)
 
 
 def _old_values(old: pa.Table, new: pa.Table) -> pa.ChunkedArray:
     """Return the old value of each new row, or null."""
-    return old["value"].take(pc.index_in(new["key"], old["key"].combine_chunks()))
+    return old["value"].take(pc.index_in(new["key"], combined(old["key"])))
 
 
 def _changes(old: pa.Table, new: pa.Table) -> Changes:
-    is_changed = pc.not_equal(_old_values(old, new), new["value"]).fill_null(True)
-    is_deleted = pc.invert(pc.is_in(old["key"], new["key"].combine_chunks()))
+    is_changed = pc.not_equal(_old_values(old, new), new["value"]).fill_null(TRUE)
+    is_deleted = pc.invert(pc.is_in(old["key"], combined(new["key"])))
     return Changes(is_changed, old["key"].filter(is_deleted))
 
 
@@ -110,7 +112,7 @@ class KeptResult:
         """Take the rows of some groups, and return the differences."""
         is_replaced = pc.is_in(self._rows["group"], groups)
         changes = _changes(self._rows.filter(is_replaced), new)
-        remaining = pc.if_else(is_replaced, None, self._rows["group"])
+        remaining = pc.if_else(is_replaced, null(pa.uint64()), self._rows["group"])
         self._rows = pa.concat_tables([self._rows.set_column(2, _ENCODED.field("group"), remaining), new])
         if remaining.null_count > len(remaining) // 2 or remaining.num_chunks > _MAX_CHUNKS:
             self._rows = self.rows().combine_chunks()

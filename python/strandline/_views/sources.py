@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from strandline._arrow import empty_table
 from strandline._jobs.origins import topic_id
 from strandline._scans import latest, reading
 from strandline._scans.job_tables import quoted
@@ -130,7 +131,9 @@ class TopicSource(Source):
     def empty(self) -> pa.Table:
         """Return the chosen columns, without rows."""
         schema = reading.schema(self._with_positions(self.shape))
-        return pa.Table.from_batches([self._named(pa.RecordBatch.from_pylist([], schema))])
+        return pa.Table.from_batches(
+            [self._named(pa.record_batch([pa.nulls(0, it.type) for it in schema], schema=schema))]
+        )
 
     def _with_positions(self, records: NativeScan) -> NativeScan:
         contents = {content for _, content in self.shape.columns}
@@ -216,7 +219,7 @@ class JobSource(Source):
 
     def empty(self) -> pa.Table:
         """Return the chosen columns, without rows."""
-        return self._table.schema.empty_table().select(self._columns)
+        return empty_table(self._table.schema).select(self._columns)
 
     def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
         """Yield a row for each record."""

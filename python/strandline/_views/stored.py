@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from strandline._arrow import as_table
 from strandline._jobs.log import State, StateFormat
 from strandline._optional import needs
 from strandline._scans import latest
@@ -62,7 +63,7 @@ def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, s
         # The texts come from a topic, so they become part of a query only as DuckDB has parsed them.
         kinds = {name: connection.sqltype(text) for name, text in columns}
         nulls = [f"CAST(NULL AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in kinds.items()]
-        schema = pa.table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema
+        schema = as_table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema
         return schema, {name: str(kind) for name, kind in kinds.items()}
 
 

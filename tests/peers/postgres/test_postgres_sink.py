@@ -1,6 +1,8 @@
 """A sink writes each record once and as it was sent, or says why it cannot."""
 
 import datetime as dt
+import subprocess
+import sys
 import threading
 import time
 from decimal import Decimal
@@ -376,3 +378,16 @@ def test_a_rejected_row_takes_few_writes(case: Case, monkeypatch: pytest.MonkeyP
     assert case.run(key="id", errors="reject")[:3] == (640, 600, 40)
     assert case.db("SELECT count(*) FROM t") == [(600,)]
     assert len(sizes) < 7 * 40
+
+
+def test_a_sink_loads_only_the_libraries_that_it_uses(case: Case) -> None:
+    case.db("CREATE TABLE t (id int PRIMARY KEY, at timestamptz)")
+    case.send({"id": 1, "at": "2026-01-01T00:00Z"})
+    program = f"""
+import sys, strandline as sl
+with sl.connect({case.cluster.bootstrap_servers!r}) as client:
+    client.sink({case.name!r}, {case.name!r}, {case.db.url!r}, table="t", key="id").run(until="latest")
+print(*sorted({{"duckdb", "pandas", "polars", "psycopg", "pyarrow"}} & sys.modules.keys()))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["psycopg", "pyarrow"]
+    assert len(case.rows()) == 1
