@@ -34,6 +34,11 @@ def integer(number: int) -> pa.Scalar:
     return _borrowed([number])[0]
 
 
+def real(number: float) -> pa.Scalar:
+    """Return a scalar of float64."""
+    return pa.Array.from_buffers(pa.float64(), 1, [None, pa.py_buffer(array("d", [number]))])[0]
+
+
 def text(value: str) -> pa.Scalar:
     """Return a scalar of the type string."""
     data = value.encode()

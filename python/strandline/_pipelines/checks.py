@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._arrow import real
 from strandline._pipelines.fields import concat
 from strandline._pipelines.lanes import NEVER, TIME, between
 from strandline._pipelines.memory import replayed
@@ -143,7 +144,7 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
 def _differ(left: Any, right: Any) -> bool:
     """Return whether two columns differ, apart from the rounding of sums and the order of unsortable values."""
     if pa.types.is_floating(left.type):
-        tolerance = pc.multiply(pc.add(pc.abs(left), 1.0), 1e-9 if left.type == pa.float64() else 1e-4)
+        tolerance = pc.multiply(pc.add(pc.abs(left), real(1.0)), real(1e-9 if left.type == pa.float64() else 1e-4))
         is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
         return bool(is_far) or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True))
     if left.equals(right):

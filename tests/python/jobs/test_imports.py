@@ -36,7 +36,7 @@ with sl.Cluster() as cluster, sl.Cluster() as other:
     run(other.mirror(cluster.bootstrap_servers))
     run(pipeline("function", lambda events: events.select(["n"])))
     run(cluster.export("export", "events", sys.argv[1], schema=schema))
-    run(pipeline("filter", "FROM events WHERE n > 3"))
+    run(pipeline("filter", "SELECT n / 2 AS half FROM events WHERE n > 3"))
     run(pipeline("window", "SELECT window_start, user, sum(n) AS n FROM events GROUP BY ALL", window="5s", key="user"))
     users = {"users": sl.table("events", key="user")}
     run(pipeline("join", "SELECT events.n, users.n AS last FROM events JOIN users USING (user)", users))
