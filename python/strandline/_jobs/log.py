@@ -264,7 +264,13 @@ class StateLog(Generic[StateT]):
             self._offsets = {TopicPartition(*key): offset for key, offset in offsets.items()}
             transaction.send_offsets(self._group, self._offsets)
         self._transaction = None
-        transaction.__exit__(None, None, None)
+        try:
+            transaction.__exit__(None, None, None)
+        except errors.TransactionAbortableError:
+            # Only the error of the record that has failed says whether another attempt may succeed.
+            for _, delivery in self._deliveries:
+                delivery.result()
+            raise
         self._committed_at = monotonic()
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:

@@ -174,6 +174,33 @@ def test_promote(site: Site) -> None:
     site.check_next_run(20)
 
 
+def test_start_before_promote(site: Site) -> None:
+    if not any(topic.endswith("-state") for topic in site.cluster.topics()):
+        pytest.skip("this kind of job has no state in a topic")
+    old = site.cluster
+    site.move_to(sl.Cluster())
+    site.cluster.mirror(old).run(until="latest")
+    with pytest.raises(sl.errors.PolicyViolationError, match="is a read-only mirror"):
+        site.kind.job(site.cluster).start().wait(20)
+
+
+def test_promote_without_describe_configs(site: Site) -> None:
+    if isinstance(site.kind, jobs.Mirror | jobs.View | jobs.Capture):
+        pytest.skip("this kind of job does not stop for a topic of unknown origin")
+    old = site.cluster
+    site.move_to(sl.Cluster())
+    site.cluster.mirror(old).run(until="latest")
+    site.cluster.mirror(old).promote()
+    site.feed(10, 15)
+    refusal = site.cluster.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1000)
+    assert "DescribeConfigs on topic in" in site.kind.job(site.cluster).status().waits_for
+    with pytest.raises(sl.JobError, match="needs the permission DescribeConfigs on topic") as stopped:
+        site.catch_up()
+    assert "reset" not in str(stopped.value)
+    refusal.end()
+    site.check_next_run(15)
+
+
 def test_failover(site: Site) -> None:
     old = site.cluster
     new = sl.Cluster()
