@@ -103,13 +103,13 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._logged.add(kind)
             LOG.warning("%s %s", self.title, sentence)
 
-    def warn_of_failover(self, topic: str) -> None:
-        """Warn, once in a run, that the saved state is from before a failover."""
+    def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
+        """Warn, once in a run, that the saved state is from before a failover. `lasting_effect` ends the warning."""
         if "failover" not in self._logged:
             self._logged.add("failover")
             sentence = f"{self.title} continues after a failover of topic {topic}"
             effect = "results of the last seconds before it may be missing or repeated"
-            warnings.warn(f"{sentence}, so {effect}", stacklevel=1)
+            warnings.warn(f"{sentence}, so {effect}{lasting_effect}", stacklevel=1)
 
     def wait_for(self, reason: str) -> None:
         """Show what the job waits for, let `start` return, and pause."""

@@ -14,8 +14,11 @@ if TYPE_CHECKING:
     from strandline._jobs.runner import BaseRunner
     from strandline._pipelines.writer import PipelineState
 
+# The topics of an input, of the state and of `sl.state` may each have been copied up to another step.
+_WRONG_STATE = ". Its rows in sl.state, such as totals, and all results that use them may stay wrong until reset()"
 
-def rewind(runner: BaseRunner[Any], state: PipelineState) -> None:
+
+def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: bool) -> None:
     """Change the lanes of each input that has failed over since the state was saved, and warn of that."""
     if "windows" not in state:
         return
@@ -26,7 +29,7 @@ def rewind(runner: BaseRunner[Any], state: PipelineState) -> None:
         lineage = lineage_of_topic(runner.client, saved["topic"])
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
-        runner.warn_of_failover(saved["topic"])
+        runner.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
         for partition, lane in lanes.items():
             _rewind_lane(lane, partial(lineage.rewound, saved["id"], int(partition)))
 

@@ -69,7 +69,7 @@ class Steps:
             sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
             warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
         saved = saved or {}
-        failovers.rewind(runner, saved)
+        failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
         state = continued(spec, runner.client, {**saved})
         inputs = state.get("inputs", {})
         self.readers = {

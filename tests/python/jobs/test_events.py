@@ -219,6 +219,8 @@ def test_failover(site: Site) -> None:
     with pytest.warns(UserWarning, match="results of the last seconds before it may be missing or repeated") as warned:
         site.catch_up()
     assert len(warned) == 1
+    # Only the pipeline has `sl.state`.
+    assert ("until reset()" in str(warned[0].message)) == isinstance(site.kind, jobs.Pipeline)
     site.feed(20, 25)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
