@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Generic, Literal
 
 from strandline._jobs.identity import JobId
-from strandline._jobs.run import Run, running_here
+from strandline._jobs.run import Run, halt, running_here
 from strandline._jobs.runner import StatusT
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class BaseJob(ABC, Generic[StatusT]):
     def _stop_earlier(self) -> None:
         """Stop the job of this name that this process has started before, as when a notebook's cell runs again."""
         if (earlier := running_here(self._client, JobId(self._kind, self.name))) is not None:
-            earlier._halt()
+            halt([earlier])
 
     def run(self, until: Literal["latest", "end"] | None = None) -> StatusT:
         """Catch up, and then go on until Ctrl-C. A job of this name that runs elsewhere stops.

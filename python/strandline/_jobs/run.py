@@ -17,7 +17,7 @@ from strandline._jobs.runner import StatusT
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from typing_extensions import Self
 
@@ -39,10 +39,26 @@ def running_here(client: Any, job: JobId) -> Run[Any] | None:
     return _RUNNING.get((client.bootstrap_servers, job))
 
 
+def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
+    """Stop these runs at once, and wait until all have ended, or for `timeout` seconds in all."""
+    stopped = list(runs)
+    for run in stopped:
+        run._runner.stopping.set()
+    deadline = monotonic() + timeout
+    while True:
+        interrupt_at = min(monotonic() + PATIENCE, deadline)
+        for run in stopped:
+            run._ended.wait(interrupt_at - monotonic())
+        stopped = [run for run in stopped if run.running]
+        if not stopped or monotonic() >= deadline:
+            return
+        for run in stopped:
+            run._runner.interrupt()
+
+
 @atexit.register
 def _stop_all() -> None:
-    for live in list(_RUNNING.values()):
-        live._halt(10)
+    halt(_RUNNING.values(), 10)
 
 
 class Run(Generic[StatusT]):
@@ -97,12 +113,6 @@ class Run(Generic[StatusT]):
             self._ended.set()
             self._runner.begun.set()
 
-    def _halt(self, timeout: float | None = None) -> None:
-        self._runner.stopping.set()
-        deadline = monotonic() + (math.inf if timeout is None else timeout)
-        while not self._ended.wait(min(PATIENCE, deadline - monotonic())) and monotonic() < deadline:
-            self._runner.interrupt()
-
     @property
     def running(self) -> bool:
         """Whether it has not ended yet."""
@@ -121,7 +131,7 @@ class Run(Generic[StatusT]):
 
     def stop(self) -> StatusT:
         """End it after its current step, and return `status()`. Open windows stay open for the next run."""
-        self._halt()
+        halt([self])
         return self.status()
 
     def __enter__(self) -> Self:

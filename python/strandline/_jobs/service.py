@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import runpy
 import signal
 import sys
@@ -14,9 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from strandline._jobs.job import BaseJob
-from strandline._jobs.run import Run
+from strandline._jobs.run import LOG, Run, halt
 from strandline.errors import JobError, KafkaError
 
+# How long a stop by a signal may take for all jobs together, in seconds. Supervisors kill a process after 30.
+DEADLINE = 25.0
 # The name after `strandline_pipeline_`, the field of the status, the type and the text of each metric.
 METRICS = [
     ("rows_read_total", "read", "counter", "Rows that were read."),
@@ -129,11 +132,27 @@ def _create_links(jobs: list[BaseJob[Any]]) -> None:
         job._create_outputs({topic for it in jobs if it is not job for topic in it._reads()})
 
 
+def _end_process(signals: list[int]) -> None:
+    """End the process as a kill does, which each job survives, because a step may wait for brokers that are down."""
+    try:
+        LOG.warning("ending %g s after the signal: the next run repeats the steps that are not committed", DEADLINE)
+    finally:
+        os._exit(128 + signals[0])
+
+
 def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
     """Run jobs until a signal arrives, or one of them fails."""
     signals: list[int] = []
+    deadline = threading.Timer(DEADLINE, _end_process, [signals])
+    deadline.daemon = True
+
+    def on_signal(number: int, _frame: object) -> None:
+        signals.append(number)
+        if len(signals) == 1:
+            deadline.start()
+
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda number, _frame: signals.append(number))
+        signal.signal(number, on_signal)
     running: dict[str, Run[Any]] = {}
     if address:
         _serve(address, running)
@@ -146,8 +165,8 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
         while not signals and all(live.running for live in running.values()):
             next(iter(running.values())).wait(0.1)
     finally:
-        for live in running.values():
-            live._halt()
+        halt(running.values())
+        deadline.cancel()
         if not signals:
             for harm in filter(None, (live._runner.left_behind() for live in running.values())):
                 print(f"strandline: all jobs of the file have stopped, and {harm}", file=sys.stderr)

@@ -220,6 +220,37 @@ def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path:
     assert process.returncode == 0
 
 
+def test_sigterm_stops_all_jobs_at_once_and_keeps_a_deadline(cluster: sl.Cluster, tmp_path: Path) -> None:
+    (tmp_path / "jobs.py").write_text(f"""import threading
+import strandline as sl
+from strandline._jobs import run, service
+service.DEADLINE = 2.0
+client = sl.connect({cluster.bootstrap_servers!r})
+def stuck(events):
+    print("stuck", flush=True)
+    for it in list(run._RUNNING.values()):
+        it._runner.stopping.wait()
+    print("all are stopping", flush=True)
+    threading.Event().wait()
+idle = client.pipeline("idle", "FROM other", inputs="other", output="copies")
+slow = client.pipeline("slow", stuck, inputs={{"events": "in"}}, output="out")
+""")
+    command = [sys.executable, "-m", "strandline", "run", tmp_path / "jobs.py"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout
+            assert process.stdout.readline().startswith("running: ")
+            send(cluster, [100])
+            assert process.stdout.readline() == "stuck\n"
+            process.terminate()
+            output, log = process.communicate(timeout=20)
+        finally:
+            process.kill()
+    assert output == "all are stopping\n"
+    assert "ending 2 s after the signal" in log
+    assert process.returncode == 128 + signal.SIGTERM
+
+
 @pytest.mark.soak
 def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path: Path) -> None:
     kills = 1 + soak.TIMES
