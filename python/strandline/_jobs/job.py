@@ -68,6 +68,8 @@ class BaseJob(ABC, Generic[StatusT]):
         ------
         JobError
             If it was started elsewhere, or cannot go on.
+        KafkaError
+            If the cluster refuses it for good, as for a topic that is missing or read-only.
         """
         if until not in (None, "latest", "end"):
             sentence = f'until is {until!r}: it must be "latest", "end" or None'
