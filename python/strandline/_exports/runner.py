@@ -121,12 +121,15 @@ class ExportRunner(BaseRunner[JobStatus]):
         log = self.log_of_topic()
         lineage = lineage_of(self.client, log)
         state = FORMAT.last(self.job, self.client) or {}
+        waits_for = None
         if "offsets" not in state or not lineage.continues(state["id"]):
+            if "offsets" in state and state["settings"]["topic"] == self.spec.topic:
+                waits_for = lineage.remedy(self.spec.topic)
             state = self.first_state(lineage)
         with self._explained():
             saved = self.new_target().positions(state, lineage, list(log.ranges))
         positions = {partition: lineage.rewound(state["id"], partition, at) for partition, at in saved.items()}
-        return JobStatus(lag=topics.lag_of(log.ranges, positions))
+        return JobStatus(lag=topics.lag_of(log.ranges, positions))._with(waits_for=waits_for)
 
     def attempt(self) -> None:
         """Continue from the state with a new producer."""
@@ -182,6 +185,7 @@ class _Steps:
             if (saved := state["settings"][name]) != value and state["fields"]:
                 raise self._needs_reset(f"its {name} was {saved!r} and not {value!r}")
         if not self._lineage.continues(state["id"]):
+            self._lineage.check_visible(self._runner.job, self._spec.topic)
             raise self._needs_reset(f"topic {self._spec.topic} was deleted and created again")
         if self._lineage.has_failed_over(state["id"]):
             self._runner.warn_of_failover(self._spec.topic)

@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from strandline._jobs.topics import configs_of
+from strandline import errors
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -39,6 +39,8 @@ class Lineage:
     ids: tuple[str, ...]
     # The end of each partition at a failover, by the id of the topic that was left.
     failovers: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
+    # Whether the client may not read the topic's configs, so that earlier topics are unknown.
+    is_hidden: bool = False
 
     @classmethod
     def parse(cls, own_id: str, configs: Mapping[str, str | None]) -> Lineage:
@@ -71,6 +73,17 @@ class Lineage:
     def continues(self, saved_id: str | None) -> bool:
         """Return whether positions that were saved with this id belong to the topic. `None` fits any topic."""
         return saved_id is None or saved_id.partition("/")[0] in self.ids
+
+    def check_visible(self, job: JobId, topic: str) -> None:
+        """Stop a job whose saved id does not fit, if a missing permission hides whether the topic is a copy."""
+        if self.is_hidden:
+            raise job.error(f"{job.title} cannot continue, because it needs {self.remedy(topic)}")
+
+    def remedy(self, topic: str) -> str:
+        """Return what a job needs whose saved id does not fit the topic."""
+        if self.is_hidden:
+            return f"the permission DescribeConfigs on topic {topic}, which has a new id, to see whether it was moved"
+        return f"reset(), because topic {topic} was deleted and created again"
 
     def check_failovers(self, job: JobId, destination: str, saved_failovers: int) -> None:
         """Stop a job whose destination was last written after more failovers than this topic has had."""
@@ -116,7 +129,11 @@ def _items(text: str, separator: str) -> list[str]:
 
 def lineage_of(client: Any, scan: Scan) -> Lineage:
     """Return the lineage of a scan's topic. Without the permission DescribeConfigs, it has only the topic itself."""
-    return Lineage.parse(topic_id(scan), configs_of(client, scan.topic))
+    try:
+        configs = client.topic(scan.topic).configs()
+    except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError) as error:
+        return Lineage((topic_id(scan),), is_hidden=isinstance(error, errors.TopicAuthorizationFailedError))
+    return Lineage.parse(topic_id(scan), {name: entry.value for name, entry in configs.items()})
 
 
 def lineage_of_topic(client: Any, topic: str) -> Lineage:

@@ -65,6 +65,8 @@ class Changelog:
         self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return
+        if not self.lineage.continues(saved["id"]):
+            self.lineage.check_visible(spec.job, topic)
         if not self.lineage.continues(saved["id"]) or first > self.first:
             raise spec.needs_reset(f"topic {topic}, or its first records, were deleted")
         if saved["key"] != key:

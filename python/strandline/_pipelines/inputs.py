@@ -216,6 +216,8 @@ class Reader:
             problem = f"topic {self.input.topic} was deleted and created again"
             if isinstance(self.input, Table):
                 raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
+            if self.lineage is None:
+                found.check_visible(self.spec.job, self.input.topic)
             raise self.spec.needs_reset(problem)
         self.lineage = found
         self._saved_id = found.saved_id

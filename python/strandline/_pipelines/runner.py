@@ -65,18 +65,23 @@ class Runner(BaseRunner[PipelineStatus]):
         state = FORMAT.last(self.job, self.client) or {}
         windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
         lag = 0
+        waits_for = None
         for name, rows in self.spec.rows.items():
             if not exists(self.client, rows.topic):
                 continue
             lineage = lineage_of_topic(self.client, rows.topic)
-            saved_id = state.get("inputs", {}).get(name, {}).get("id")
+            saved = state.get("inputs", {}).get(name, {})
+            saved_id = saved.get("id")
+            # Before its first call, a pipeline still has its origin, and begins again by itself.
+            if not lineage.continues(saved_id) and saved["topic"] == rows.topic and state.get("origin") is None:
+                waits_for = lineage.remedy(rows.topic)
             lanes = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
             positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
             start = "earliest" if lanes else self.spec.start
             scan = self.client.topic(rows.topic).scan(start, partitions=rows.options.get("partitions"))
             lag += lag_of(scan.ranges, positions)
         closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
-        return PipelineStatus(lag=lag, closed=closed)
+        return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)
 
     def prepare(self) -> None:
         """Ask the brokers for the topic with the state."""

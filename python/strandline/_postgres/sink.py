@@ -170,6 +170,7 @@ class SinkRunner(DatabaseRunner):
                 self._check_restored(db, target, run)
             lineage = self._lineage = lineage_of_topic(self.client, topic)
             if not lineage.continues(saved_id):
+                lineage.check_visible(self.job, topic)
                 raise self._needs_reset(f"topic {topic} was deleted and created again")
             lineage.check_failovers(self.job, f"table {self.spec.table}", failovers_in(saved_id))
             if lineage.has_failed_over(saved_id):
@@ -197,13 +198,16 @@ class SinkRunner(DatabaseRunner):
             state = quoted(self._describe(db).schema, "strandline_state")
             row = None
             if one(db, "SELECT to_regclass($1) IS NOT NULL", state):
-                row = db.execute(f"SELECT topic_id, offsets FROM {state} WHERE name = $1", [self.name]).fetchone()
+                query = f"SELECT topic, topic_id, offsets FROM {state} WHERE name = $1"
+                row = db.execute(query, [self.name]).fetchone()
         if exists(self.client, self.spec.topic):
-            saved_id, offsets = row or (None, {})
+            topic, saved_id, offsets = row or (None, None, {})
             scan = self.topic.scan("earliest" if row else self._start, columns=["offset"])
             lineage = lineage_of(self.client, scan)
             positions = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}
             self.report(lag=lag_of(scan.ranges, positions if lineage.continues(saved_id) else {}))
+            if topic == self.spec.topic and not lineage.continues(saved_id):
+                self.report(waits_for=lineage.remedy(topic))
         return self.status
 
     def watch(self, done: threading.Event) -> None:

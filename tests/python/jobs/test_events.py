@@ -261,4 +261,6 @@ def test_topic_created_again(site: Site) -> None:
     cluster.topic(site.kind.topic).delete()
     # A view has what its topics have. The topic of a capture is its output, which it fills again.
     site.feed(10 if isinstance(site.kind, jobs.Capture) else 0, 20)
+    if site.stop is not None and not isinstance(site.kind, jobs.Mirror):
+        assert site.stop in site.kind.job(site.cluster).status().waits_for
     site.check_next_run(20)

@@ -57,6 +57,17 @@ def test_an_ordinary_topic_of_the_same_name_on_the_target_stops_a_job() -> None:
             run(new)
 
 
+def test_a_pipeline_that_may_not_read_the_origin_of_its_input_names_the_permission() -> None:
+    with sl.Cluster() as old, sl.Cluster() as new:
+        send(old, [100, 1500])
+        run(old)
+        new.mirror(old).run(until="latest")
+        new.mirror(old).promote()
+        new.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1000)
+        with pytest.raises(sl.PipelineError, match="needs the permission DescribeConfigs on topic in,"):
+            run(new)
+
+
 def test_open_windows_lose_only_the_rows_that_a_failover_has_lost() -> None:
     with sl.Cluster() as old, sl.Cluster() as new:
         send(old, [100, 1100, 1200])
