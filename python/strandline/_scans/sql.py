@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._optional import needs
 from strandline._scans import hints, job_tables, latest, names, reading, syntax
@@ -89,7 +89,7 @@ def _options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[
     options, tables = {}, {}
     for name, value in keywords.items():
         is_schema = hasattr(value, "__arrow_c_schema__") and not hasattr(value, "__arrow_c_stream__")
-        is_option = is_schema or value is None or isinstance(value, int | type | Sequence | Mapping | set)
+        is_option = is_schema or value is None or isinstance(value, SupportsIndex | type | Sequence | Mapping | set)
         if name not in _OPTIONS or not is_option:
             tables[name] = value
         elif value is not None:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import polars as pl
 import pytest
 
 import strandline as sl
@@ -16,6 +17,13 @@ from support.seaweed import FIRST_KEY, SECOND_KEY, Seaweed, as_config
 from support.soak import TIMES
 from support.store_proxy import Fault, StoreProxy, store_proxy
 from support.waiting import until
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _first_write(s3: Seaweed) -> None:
+    """SeaweedFS creates its volumes at the first write, which may take longer than a start waits."""
+    options = {**s3.options(), "aws_allow_http": "true"}
+    pl.DataFrame({"n": [1]}).write_parquet("s3://bucket/first.parquet", storage_options=options)
 
 
 @pytest.fixture
@@ -60,7 +68,7 @@ def test_while_the_store_hangs_clients_wait_and_groups_keep_their_members(
             producer.send("orders", "before")
         consumer = cluster.consumer("orders", group_id="shop", auto_offset_reset="earliest", session_timeout_ms=6000)
         next(consumer)
-        members = cluster.admin().describe_group("shop").members
+        members = cluster.admin().describe_groups("shop")[0].members
         epoch = cluster.topic("orders").describe().partitions[0].leader_epoch
 
         def transact() -> None:
@@ -78,10 +86,10 @@ def test_while_the_store_hangs_clients_wait_and_groups_keep_their_members(
         for call in calls:
             call.result(60)
         assert next(consumer).value == b"during"
-        assert cluster.admin().describe_group("shop").members == members
+        assert cluster.admin().describe_groups("shop")[0].members == members
         assert cluster.topic("orders").describe().partitions[0].leader_epoch == epoch
         until("the broker has no problem", lambda: not problems(cluster))
-    assert sl.open_log(url, **s3.options()).topics() == ["new", "orders"]
+    assert sl.open_log(url, **s3.options()).topic("orders").record_count == 2
 
 
 def test_a_broker_ends_after_its_timeout_and_a_start_fails_soon(s3: Seaweed, proxy: StoreProxy, url: str) -> None:

@@ -117,6 +117,7 @@ REQUIRED: dict[str, Any] = {
     "handler": print,
     "offset": 0,
     "password": "secret",
+    "query": "FROM t",
     "targets": {},
     "timestamp": 0,
     "token": "AAAA",
@@ -180,8 +181,10 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
     async def main(cluster: sl.Cluster) -> None:
         topic = cluster.create_topic("t", num_partitions=2)
         owner = OWNERS[parameter.owner](cluster)
-        with pytest.raises(TypeError, match=f"^{parameter.name} is object: it must be {takes}"):
-            call(parameter, cluster, owner, object())
+        # In SQL, another object is a table with that name.
+        wrong = ["one"] if parameter.function == "sql" else object()
+        with pytest.raises(TypeError, match=f"^(an item of )?{parameter.name} is (object|'one'): it must be {takes}"):
+            call(parameter, cluster, owner, wrong)
         for value in spellings(topic):
             try:
                 result = call(parameter, cluster, owner, value)
