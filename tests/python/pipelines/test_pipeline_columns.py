@@ -290,7 +290,7 @@ def test_no_default_replaces_the_nulls_of_a_result(cluster: sl.Cluster, compatib
 
 def test_no_zero_replaces_the_nulls_of_a_result(cluster: sl.Cluster) -> None:
     schema = 'syntax = "proto3"; message Order { int32 id = 1; double x = 2; }'
-    with pytest.raises(sl.PipelineError, match=r"x: .*null"):
+    with pytest.raises(sl.PipelineError, match="field x is null: it must be double"):
         passed(cluster, "SELECT 1 AS id, x FROM events", "protobuf", [None], "BACKWARD", schema)
 
 
