@@ -41,7 +41,7 @@ class Backup(NamedTuple):
 def warned(action: Callable[[], object]) -> str:
     """Return the warnings of an action."""
     with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+        warnings.simplefilter("always", UserWarning)
         action()
     return "\n".join(str(warning.message) for warning in caught)
 
@@ -326,7 +326,6 @@ class Steps(World):
 
 
 @pytest.mark.soak
-@pytest.mark.filterwarnings("ignore:a record for topic sales")
 @pytest.mark.timeout(1800 if IS_SOAK else 300)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_all_lives_of_a_cluster_agree_with_the_model(seed: int, tmp_path: Path) -> None:

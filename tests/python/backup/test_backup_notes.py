@@ -105,7 +105,6 @@ def test_a_transaction_that_ends_between_two_end_offsets_is_whole(tmp_path: Path
     assert sl.open_log(tmp_path / "backup").topic("orders").scan().to_pyarrow().num_rows == 2
 
 
-@pytest.mark.filterwarnings("ignore:a record for topic")
 def test_what_has_expired_is_named(tmp_path: Path) -> None:
     old = int(time.time() * 1000) - 2 * DAY
     configs = {"short": {}, "long": {"retention.ms": 3 * DAY}, "compacted": {"cleanup.policy": "compact"}}

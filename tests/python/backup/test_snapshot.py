@@ -222,8 +222,11 @@ def test_a_snapshot_of_any_cluster_has_its_quotas_and_users(tmp_path: Path) -> N
         cluster.create_topic("orders")
         cluster.admin().alter_quotas(user="app", set={"producer_byte_rate": 1000})
         cluster.admin().set_password("app", "secret")
-        client.snapshot(tmp_path / "copy")
-    with sl.Cluster(from_snapshot=tmp_path / "copy") as copy:
+        with pytest.warns(UserWarning, match="the snapshot lacks the passwords of app"):
+            client.snapshot(tmp_path / "copy")
+    with pytest.warns(UserWarning, match="the snapshot lacks the passwords of app"):
+        copy = sl.Cluster(from_snapshot=tmp_path / "copy")
+    with copy:
         [quota] = copy.admin().describe_quotas()
         assert (quota.user, quota.limits) == ("app", {"producer_byte_rate": 1000})
         assert [user.name for user in copy.admin().describe_users()] == ["app"]

@@ -63,19 +63,17 @@ FOREIGN = {
 
 def test_one_dict_serves_all_clients(secure: sl.Cluster) -> None:
     config = {**secure.client_config(style="librdkafka"), **SHARED}
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        with sl.connect(config=config) as client:
-            with client.producer() as producer:
-                producer.send("flights", "IAH").result(30)
-            with client.consumer("flights", stop_at_end=True) as consumer:
-                assert [message.value for message in consumer] == [b"EWR", b"IAH"]
-            assert "readers" in [group.group_id for group in client.admin().list_groups()]
+    with sl.connect(config=config) as client:
+        with client.producer() as producer:
+            producer.send("flights", "IAH").result(30)
+        with client.consumer("flights", stop_at_end=True) as consumer:
+            assert [message.value for message in consumer] == [b"EWR", b"IAH"]
+        assert "readers" in [group.group_id for group in client.admin().list_groups()]
 
 
 def test_settings_for_other_programs_are_named_and_have_no_effect(secure: sl.Cluster) -> None:
     with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+        warnings.simplefilter("always", UserWarning)
         client = sl.connect(config={**secure.client_config(style="java"), **REGISTRY, **FOREIGN})
         client.consumer("flights").close()
         client.close()

@@ -152,7 +152,6 @@ def cases() -> Iterator[object]:
             yield pytest.param(page, id=name_of(page), marks=[pytest.mark.peer] if is_peer else [])
 
 
-@pytest.mark.filterwarnings("ignore:(read|open)_text is deprecated")  # kafka-python uses them
 @pytest.mark.parametrize("page", list(cases()))
 def test_the_examples_of_a_page_print_what_it_shows(
     page: Path, terminals: Terminals, capsys: pytest.CaptureFixture[str], needs: Callable[[str], None]

@@ -36,7 +36,6 @@ def test_markers_and_aborted_records_become_gaps(old: sl.Cluster, new: sl.Cluste
     assert_equal(new, old)
 
 
-@pytest.mark.filterwarnings("ignore:a record for topic orders has a timestamp")
 def test_a_copy_that_begins_inside_an_aborted_transaction_leaves_it_out(old: sl.Cluster, new: sl.Cluster) -> None:
     with old.producer(transactional_id="one") as producer, producer.transaction() as transaction:
         for time in (1000, 2000):

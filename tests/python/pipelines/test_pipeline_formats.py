@@ -10,8 +10,6 @@ import pytest
 import strandline as sl
 from strandline.typing import ReadOptions, ScanOptions
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[sl.Cluster]:

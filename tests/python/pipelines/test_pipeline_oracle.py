@@ -283,7 +283,6 @@ def by_key(rows: list[Any]) -> dict[str, list[Any]]:
 
 
 @pytest.mark.soak
-@pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -254,7 +254,6 @@ def test_versions_are_joined_as_in_a_scan(old: Any, new: Any, kind: pa.DataType 
     assert kind in (None, joined.type)
 
 
-@pytest.mark.filterwarnings("error")
 def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> None:
     query = "CREATE MACRO twice(n) AS 2 * n; SELECT twice(ts) AS ts FROM events"
     send(cluster, [1, 2])

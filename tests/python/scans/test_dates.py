@@ -13,8 +13,6 @@ import pytest
 
 import strandline as sl
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 MICROS, IN_UTC = pa.timestamp("us"), pa.timestamp("us", "UTC")
 HOURS = [dt.datetime(2026, 3, 1) + dt.timedelta(hours=hours) for hours in range(72)]
 SECOND_DAY = "day = '2026-03-02'"

@@ -20,7 +20,7 @@ import strandline as sl
 from strandline._scans import reading
 from support.schemas import seeds
 
-pytestmark = pytest.mark.filterwarnings("error::UserWarning", "ignore:column . has the JSON of its values as text")
+pytestmark = pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")
 
 #: The ways to read a whole scan as the cells of its column `a`.
 READERS: dict[str, Callable[[sl.Scan], list[Any]]] = {
@@ -157,7 +157,7 @@ def test_a_number_in_another_unit_warns_on_each_path(
 
     for read in (sl.Scan.to_pyarrow, sl.Scan.to_polars, sl.Scan.to_pandas, pa.table, follow):
         with warnings.catch_warnings(record=True) as warned:
-            warnings.simplefilter("always")
+            warnings.simplefilter("always", UserWarning)
             read(topic.scan(**options))
         assert ["look like milliseconds" in str(it.message) for it in warned] == [True] * (unit != "ms")
 

@@ -20,8 +20,6 @@ from strandline.errors import UnknownTopicOrPartitionError
 from strandline.types import Acl
 from support.waiting import until
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 DAY = 1_767_225_600_000
 TEXTS = st.text("aAk\u212a4-\u00f6\u00d6 ", max_size=5)
 # A key, a value, a header, a partition and a timestamp.

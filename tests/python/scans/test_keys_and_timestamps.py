@@ -17,6 +17,7 @@ import pytest
 
 import strandline as sl
 
+# Other tests ignore the warning about old timestamps.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 START = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
 MILLIS = 1_600_000_000_000
@@ -78,7 +79,7 @@ def test_float_keys_from_a_null_are_refused_in_each_form(topic: sl.Topic, produc
 def test_whole_floats_as_keys_warn(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [1, None], "v": 1}).dropna()
     with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+        warnings.simplefilter("always", UserWarning)
         producer.send_table(topic.name, frame, key="id")
     assert [("'Int64'" in str(one.message), one.filename) for one in caught] == [(True, __file__)]
     producer.send_table(topic.name, frame.astype({"id": "Float64"}), key="id")
@@ -131,12 +132,10 @@ def test_records_that_retention_deletes_cause_one_warning(
             with pytest.warns(UserWarning, match="days old.*retention_ms=-1") as warned:
                 send(producer, new_topic().name)
             assert len(warned) == 1
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            for configs in keeping:
-                producer.send(new_topic(**configs).name, "v", key="k", timestamp=START)
-            name, now = new_topic().name, dt.datetime.now(dt.timezone.utc)
-            producer.send(name, "v", timestamp=now - dt.timedelta(days=6))
+        for configs in keeping:
+            producer.send(new_topic(**configs).name, "v", key="k", timestamp=START)
+        name, now = new_topic().name, dt.datetime.now(dt.timezone.utc)
+        producer.send(name, "v", timestamp=now - dt.timedelta(days=6))
         with pytest.warns(UserWarning, match="8 days old"):
             producer.send(name, "v", timestamp=now - dt.timedelta(days=8))
 

@@ -12,8 +12,6 @@ from hypothesis import strategies as st
 import strandline as sl
 from strandline.errors import OffsetOutOfRangeError
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 # A key, a partition, a timestamp, and whether it is a tombstone.
 RECORDS = st.tuples(
     st.sampled_from([None, b"", b"a", b"b", b"\xff"]), st.integers(0, 2), st.integers(0, 5), st.booleans()

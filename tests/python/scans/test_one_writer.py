@@ -123,7 +123,6 @@ def test_each_way_to_send_a_key_keeps_its_bytes(
 
 
 @pytest.mark.parametrize("cells", [(Decimal("1.5"), Decimal("2.25")), ([1], [0.5]), ({"a": 1}, {"b": 1})], ids=str)
-@pytest.mark.filterwarnings("error")
 def test_a_key_that_other_rows_change_warns(topic: sl.Topic, producer: sl.Producer, cells: tuple[object, ...]) -> None:
     frame = pd.DataFrame({"k": cells, "v": 1})
     producer.send_table(topic, frame.iloc[[0, 0]], key=["k"])

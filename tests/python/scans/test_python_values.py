@@ -12,7 +12,6 @@ import pytest
 import strandline as sl
 from strandline.testing import KafkaTopic
 
-pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 ZONE = dt.timezone(dt.timedelta(hours=2))
 NANOS = "2020-01-01T00:00:00.123456789"
 

@@ -359,7 +359,6 @@ def test_a_stream_of_an_empty_topic_waits_for_its_fields(
         assert stream.columns == (columns or ["partition", "offset", "timestamp", "key", "a", "b", "headers"])
 
 
-@pytest.mark.filterwarnings("error::UserWarning")
 def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a"], max_wait=0) as stream:
         for value in ({"b": 1}, {"a": 2}):
@@ -367,7 +366,6 @@ def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Ca
             assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
 
 
-@pytest.mark.filterwarnings("error::UserWarning")
 def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a", "b"], max_wait=0) as stream:
         put({"b": 1})

@@ -112,6 +112,7 @@ def test_a_declared_property_is_not_widened(topic: Subject) -> None:
 
 
 @both_formats
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_the_field_of_text_of_the_last_release_takes_the_objects_that_made_it(topic: Subject, form: str) -> None:
     cells = [{"id": ID}, [ID], {"hash": 2**63}, [2**70], frozenset([1]), types.MappingProxyType({"a": 1})]
     of_polars = [pl.Series([{"a": 1}], dtype=pl.Object), pl.Series([7], dtype=pl.Int128)]
@@ -121,6 +122,7 @@ def test_the_field_of_text_of_the_last_release_takes_the_objects_that_made_it(to
 
 
 @pytest.mark.parametrize(("form", "cell", "text"), [("avro", dt.timedelta(0, 1), "PT1S"), ("protobuf", DAY, str(DAY))])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_they_get_a_field_of_text_if_the_format_lacks_their_type(
     new: Callable[[], Subject], form: str, cell: object, text: str
 ) -> None:
@@ -163,6 +165,7 @@ def test_bytes_are_names_of_fields(topic: Subject, form: str) -> None:
 
 
 @both_formats
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_decimals_with_integers_may_get_more_digits(topic: Subject, form: str) -> None:
     assert send(topic, form, [Decimal("1.5"), 0], [Decimal("1.25"), 0]) == ["1.5", "0", "1.25", "0"]
 
@@ -174,6 +177,7 @@ def test_nan_beside_short_floats_stays_a_number(topic: Subject, form: str, short
 
 
 @both_formats
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_an_infinite_number_among_texts_is_not_lost(topic: Subject, form: str) -> None:
     assert send(topic, form, [["a"]], [["a", -math.inf]])[1] == ["a", "-Infinity"]
 
@@ -192,6 +196,7 @@ def test_thousands_of_rare_names_get_no_properties(topic: Subject) -> None:
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_large_id_beside_a_float_keeps_its_digits(topic: Subject, form: str) -> None:
     assert send(topic, form, [2**60 + 1, math.nan])[0] == str(2**60 + 1)
 
@@ -201,6 +206,7 @@ def test_hashes_of_numpy_are_unsigned_integers(topic: Subject) -> None:
 
 
 @both_formats
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_field_of_text_takes_arrays_beside_lists(topic: Subject, form: str) -> None:
     assert send(topic, form, ["[]"], [np.ones(1), [0.5]]) == ["[]", "[1.0]", "[0.5]"]
 
@@ -232,6 +238,7 @@ def test_a_decimal_with_more_digits_than_the_first_stays_a_number(topic: Subject
     assert send(topic, "json-schema", topic.scan().to_polars()["x"]) == prices * 2
 
 
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_hash_among_the_objects_of_polars_keeps_its_digits_in_avro(topic: Subject) -> None:
     assert send(topic, "avro", pl.Series([np.uint64(2**63)], dtype=pl.Object)) == [str(2**63)]
 
@@ -276,6 +283,7 @@ def test_a_dataclass_or_an_enum_that_fits_widens_no_property(topic: Subject) -> 
 
 
 @pytest.mark.parametrize(("small", "read"), [(np.uint64(1), int), (1, str), (-1, str)])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_large_hash_beside_a_small_number_fits_protobuf(topic: Subject, small: object, read: type) -> None:
     assert send(topic, "protobuf", [np.uint64(2**63), small]) == [read(2**63), read(small)]
 

@@ -83,7 +83,7 @@ def test_a_stream_makes_no_text_of_its_numbers(topic: Subject) -> None:
             next(stream)
 
 
-@pytest.mark.filterwarnings("error::UserWarning", "ignore:the text 5 .* was written as a string")
+@pytest.mark.filterwarnings("ignore:the text 5 .* was written as a string")
 def test_a_stream_reads_later_dicts_as_a_scan_does(topic: Subject) -> None:
     send(topic, "json-schema", [{"x": {"size": None}}])
     with follow(topic, columns=["x"]) as stream:
@@ -106,6 +106,7 @@ def test_decimals_with_more_digits_than_their_mark_can_be_multiplied(topic: Subj
 
 
 @both_formats
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_nan_among_values_that_become_text_is_null(topic: Subject, form: str) -> None:
     send(topic, form, [{"x": cell} for cell in ("a", 0.5, math.nan)])
     assert topic.rows() == [{"x": cell} for cell in ("a", "0.5", None)]
@@ -211,6 +212,7 @@ def test_libraries_compute_exactly_with_the_decimals_of_dicts(topic: Subject, fo
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_null_key_and_a_scalar_of_arrow_are_sent(topic: Subject, form: str) -> None:
     send(topic, form, [{"counts": {"E1": 1, None: 2}, "sum": pa.scalar(3)}])
     (row,) = topic.rows()

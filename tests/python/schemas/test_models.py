@@ -14,8 +14,6 @@ from pydantic.alias_generators import to_camel
 import strandline as sl
 from support.schemas import Subject, record
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 FORMATS = ["json", "json-schema", "avro", "protobuf"]
 SINCE = dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)
 

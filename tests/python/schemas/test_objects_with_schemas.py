@@ -79,6 +79,7 @@ def test_dicts_are_written_as_by_fastavro(topic: Subject, seed: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_dicts_are_written_as_by_google(topic: Subject, seed: int) -> None:
     topic.register(PROTO, "PROTOBUF")
     rows, message = random_rows(seed, PROTOBUF, 50), topic.message("Row")
@@ -150,6 +151,7 @@ def test_a_new_schema_has_the_types_of_all_dicts(topic: Subject, form: str) -> N
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: str) -> None:
     columns = [[[1, "a"]], [{"a": 1}, {"a": "x"}], [{1: 2}], [1, 2.5], [np.ones((1, 1))], [2**70], [Decimal("1.5"), 0]]
     sent(topic, form, *(pd.DataFrame({"x": pd.Series(cells, dtype=object)}) for cells in columns))
@@ -166,6 +168,7 @@ def test_a_field_of_text_gets_the_digits_of_a_uuid(topic: Subject, form: str, kn
 
 
 @pytest.mark.parametrize(("form", "prices"), [("avro", ["1.50", "0"]), ("json-schema", [Decimal("1.50"), 0])])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_an_integer_among_decimals_or_times_keeps_its_digits(topic: Subject, form: str, prices: list[object]) -> None:
     sent(topic, form, pd.DataFrame({"price": [Decimal("1.50"), 0], "at": [dt.datetime(2024, 1, 1), 1704067200000]}))
     assert [row["price"] for row in topic.rows()] == prices
@@ -212,6 +215,7 @@ def test_enums_of_integers_and_times_with_some_zones_keep_their_type(topic: Subj
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("gap", [pd.NA, pd.NaT, math.nan], ids=str)
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject, form: str, gap: object) -> None:
     sent(topic, form, [{"old": "true"}], [{"old": True, "new": True}, {"old": gap, "new": gap}])
     assert topic.rows()[1:] == [{"old": "true", "new": True}, {"old": None, "new": None}]
@@ -269,6 +273,7 @@ def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> 
         sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value_format="json", columns=["value"]))
 
 
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
     kinds = ["long", "double", logical("bytes", "decimal", precision=9, scale=2)]
     schema, rows = (

@@ -16,8 +16,6 @@ from hypothesis import strategies as st
 
 from support.schemas import Subject, record
 
-pytestmark = pytest.mark.filterwarnings("error")
-
 UTC = st.just(dt.timezone.utc)
 NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda it: it // 10 * 10 + 1)
 # The type and the cells of each kind of column. A text that is a date would come back as one.

@@ -188,6 +188,7 @@ def test_a_null_is_refused_where_protobuf_has_none(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("kind", ["avro", "protobuf"])
+@pytest.mark.filterwarnings("ignore:field .* is text")
 def test_text_among_other_objects_gets_no_quotes(kind: Any) -> None:
     tables = [pd.DataFrame({"x": [1, "a"]}), pl.DataFrame({"x": pl.Series([1, "a"], dtype=pl.Object)})]
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:

@@ -41,7 +41,6 @@ def check_sent_back(topic: Subject, form: str, *, polars: bool = False) -> None:
     assert [message.value for message in topic.messages()] == before * 2
 
 
-@pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize("polars", [False, True])
 @pytest.mark.parametrize(
     ("schema", "values"),
@@ -64,7 +63,6 @@ def test_json_goes_back_from_any_frame(topic: Subject, schema: Any, values: list
     check_sent_back(topic, "json-schema", polars=polars)
 
 
-@pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize(
     ("schema", "values"),
     [

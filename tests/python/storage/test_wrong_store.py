@@ -121,7 +121,6 @@ def test_retention_waits_a_day_for_a_table(tmp_path: Path, config: dict[str, obj
         assert topic.earliest_offsets() == [2]
 
 
-@pytest.mark.filterwarnings("ignore:a record for topic")
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 def test_a_start_without_a_store_removes_nothing_that_a_table_lacks(tmp_path: Path, policy: str) -> None:
     data, store = tmp_path / "data", tmp_path / "store"

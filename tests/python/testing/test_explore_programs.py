@@ -229,7 +229,6 @@ def is_slow_at_the_end(run: Run, last: bytes) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.filterwarnings("error:the replay may be incomplete")
 def test_a_replay_waits_for_the_work_after_the_last_commit() -> None:
     with sl.Cluster() as cluster:
         shop.three_orders(cluster)
