@@ -61,6 +61,7 @@ def test_windows_has_the_empty_ones_too(cluster: sl.Cluster) -> None:
     assert run(cluster, query) == [1, 0, 0]
 
 
+@pytest.mark.filterwarnings("ignore:the query of pipeline .* would depend on timing")
 def test_a_function_can_write_several_topics(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     run(cluster, lambda events: {"out": copy(events)[:1], "rest": copy(events)[1:]}, window=None, output=None)

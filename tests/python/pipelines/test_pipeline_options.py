@@ -233,6 +233,7 @@ def test_what_duckdb_exports_wrongly_is_refused_at_any_depth(shape: str) -> None
     assert applied(f"SELECT {shape % 'current_date'} AS c").num_rows == 1
 
 
+@pytest.mark.filterwarnings("ignore:the query of pipeline .* would depend on timing")
 def test_nested_sums_are_written_as_protobuf(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     query = "SELECT {'n': sum(ts)} AS s, [sum(ts)] AS l, map {'k': sum(ts)} AS m FROM events"

@@ -351,6 +351,7 @@ def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
 @pytest.mark.soak
 @pytest.mark.parametrize("errors", ["raise", "null", "reject"])
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.filterwarnings("ignore:pipeline 'p' rejects")
 def test_the_query_gets_the_rows_of_one_scan(own: sl.Cluster, errors: str, seed: int) -> None:
     chance = random.Random(f"{errors}{seed}")
     # The values of each field, in the order in which they begin to occur.

@@ -233,6 +233,7 @@ def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster, monkeypatch: 
         (pa.array([5]), pa.array([6], pa.timestamp("ms")), ["5", "1970-01-01 00:00:00.006"]),
     ],
 )
+@pytest.mark.filterwarnings("ignore:a is text, because double does not hold")
 def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: list[str]) -> None:
     joined = concat([pa.table({"a": cells, "ts": [1]}) for cells in (old, new)])
     assert joined.to_pydict() == {"a": texts, "ts": [1, 1]}

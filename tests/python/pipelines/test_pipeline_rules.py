@@ -173,6 +173,7 @@ def test_it_continues_after_an_error_that_may_pass(cluster: sl.Cluster, monkeypa
 
 
 @pytest.mark.parametrize("change", ["deleted", "created again", "window"])
+@pytest.mark.filterwarnings("ignore:pipeline 'p' starts after the first records")
 def test_a_state_that_cannot_be_continued_names_reset(cluster: sl.Cluster, change: str) -> None:
     send(cluster, [100, 1500])
     assert run(cluster) == [100]
