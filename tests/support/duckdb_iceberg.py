@@ -14,6 +14,7 @@ def duckdb(url: str, query: str) -> list[list[object]]:
     program = f"""
 import duckdb, json, pathlib
 db = duckdb.connect()
+db.execute("SET enable_progress_bar = false")
 for name in ("httpfs", "avro", "iceberg"):
     found = next(pathlib.Path({str(DUCKDB)!r}).rglob(f"{{name}}.duckdb_extension"))
     db.execute(f"LOAD '{{found}}'")

@@ -19,12 +19,14 @@ from support.brokers import free_port, strandline_binary
 pytest_plugins = ["pytester"]
 
 # Prints the variables, the error of the first request for a missing topic, and the records in another one.
+# librdkafka asks twice, and on a busy machine the second answer may have the topic. So it tries five topics.
 CLIENT = """
 import os, strandline as sl
 from confluent_kafka.admin import AdminClient
 address = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
 admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
-error = admin.list_topics(f"missing-{os.getpid()}", timeout=60).topics.popitem()[1].error
+asked = (admin.list_topics(f"missing-{os.getpid()}-{number}", timeout=60) for number in range(5))
+error = next(filter(None, (answer.topics.popitem()[1].error for answer in asked)), None)
 with sl.connect(address) as client, client.producer() as producer:
     print(error and error.name(), producer.send("runs", "one").result().offset, os.environ.get("SCHEMA_REGISTRY_URL"))
 """
