@@ -166,6 +166,10 @@ class LiveQuery:
             it.read_count = 0
         return count
 
+    def narrowed_inputs(self) -> list[str]:
+        """Return the name of each input that `by` narrows, with its columns."""
+        return [f"{'.'.join(name)} ({', '.join(it.by_columns)})" for name, it in self.inputs.items() if it.by_columns]
+
     def touched_groups(self) -> pa.Array | None:
         """Return the groups that the last update has changed; `None` if any row of the result may have changed."""
         changed = [it for it in self.inputs.values() if it.has_changed]

@@ -298,8 +298,13 @@ class Steps:
         if (difference := results.first_difference(in_parts, whole)) is not None:
             by = ", ".join(self._spec.by)
             declaration = f"by={by!r} declares that the rows of one value depend only on the input rows of that value"
-            advice = "Leave by= out; if the query depends on the time, give it every="
-            raise ValueError(f"{declaration}, but {difference}. {advice}")
+            narrowed = f"It has narrowed each input with such columns: {', '.join(self._query.narrowed_inputs())}"
+            alias = (
+                "If one of those columns means something else, give the result's column an alias that only the right "
+                "inputs have, as in c.id AS customer_id with key='customer_id' and by='customer_id'"
+            )
+            advice = "Leave by= out if groups depend on each other; if the query depends on the time, give it every="
+            raise ValueError(f"{declaration}, but {difference}. {narrowed}. {alias}. {advice}")
 
     def _warn_of_retention(self) -> None:
         for topic, partition, first in self._query.lost_offsets():

@@ -129,6 +129,19 @@ def test_a_wrong_by_that_shows_only_later_stops_the_view_with_the_right_rows(clu
     assert rows(cluster, "FROM views.v") == rows(cluster, query)
 
 
+def test_a_by_that_names_unrelated_columns_of_a_join_suggests_an_alias(cluster: sl.Cluster) -> None:
+    put(cluster, "customers", {it: {"id": it} for it in range(4)})
+    put(cluster, "orders", {it: {"id": it, "customer_id": it % 4, "amount": 1} for it in range(100, 140)})
+    join = "sum(amount) AS total FROM latest.customers c JOIN latest.orders o ON o.customer_id = c.id GROUP BY 1"
+    with pytest.raises(sl.JobError, match="give the result's column an alias") as refusal:
+        cluster.view("v", f"SELECT c.id, {join}", key="id", by="id").run(until="latest")
+    assert "latest.customers (id)" in str(refusal.value)
+    assert "latest.orders (id)" in str(refusal.value)
+    query = f"SELECT c.id AS customer_id, {join}"
+    cluster.view("v", query, key="customer_id", by="customer_id").run(until="latest")
+    assert rows(cluster, "FROM views.v") == rows(cluster, query)
+
+
 def test_a_compacted_topic_must_be_read_by_key(cluster: sl.Cluster) -> None:
     cluster.create_topic("orders", cleanup_policy="compact")
     with pytest.raises(sl.JobError, match=r"topic orders is compacted, .* read it as latest\.orders"):
