@@ -120,6 +120,15 @@ def find_when_ready(client: Any, names: Collection[Name], known: Collection[str]
         time.sleep(_POLL)
 
 
+def why_missing(client: Any, name: Name, known: Collection[str]) -> str | None:
+    """Return the error's text if a name means a table of a capture that has no tables, as after its `reset`."""
+    for job, rest in jobs_of(name, known):
+        state = _state_of(client, job)
+        if rest and str(state.get("format")).startswith("capture-") and not state.get("tables"):
+            return f"table {'.'.join(name)} does not exist: capture {job!r} has no tables until it runs (again)"
+    return None
+
+
 def _state_of(client: Any, job: str) -> dict[str, Any]:
     """Return the last state of a job. It is empty if the topic has none, because it may be the user's own."""
     try:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._optional import needs
 from strandline._scans import syntax
-from strandline._scans.job_tables import quoted
+from strandline._scans.job_tables import quoted, why_missing
 from strandline._strandline import DataDirTopic, Topic
 from strandline.errors import UnknownTopicOrPartitionError
 
@@ -62,7 +62,7 @@ def resolve(
     of_jobs = find(client, others, known)
     for name in others:
         if read.is_exact and name not in of_jobs:
-            _check_exists(duckdb, connection, name, known)
+            _check_exists(duckdb, connection, client, name, known)
     frames = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
     return Tables(frames, topics, {lowered(name): found for name, found in of_jobs.items()})
 
@@ -80,11 +80,13 @@ def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
     return (alike[0], is_latest) if len(alike) == 1 and len(name) <= 2 else None
 
 
-def _check_exists(duckdb: Any, connection: Any, name: Name, known: Collection[str]) -> None:
+def _check_exists(duckdb: Any, connection: Any, client: Any, name: Name, known: Collection[str]) -> None:
     """Raise an error with similar topics, unless DuckDB knows the table, as it knows a file."""
     try:
         connection.sql(f"FROM {quoted(*name)}")
     except (duckdb.CatalogException, duckdb.BinderException):
+        if (reason := why_missing(client, name, known)) is not None:
+            raise UnknownTopicOrPartitionError(reason) from None
         if len(name) == 2 and name[0].lower() == "views":
             raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} does not exist: no such view has run") from None
         wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)

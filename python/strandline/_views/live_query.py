@@ -123,7 +123,8 @@ class LiveQuery:
         found = job_tables.find(self._client, sources, self.known_topics)
         for name, source in sources.items():
             if name not in found:
-                raise job_tables.NotReady(f"table {'.'.join(name)} is not in the last state of its job")
+                reason = job_tables.why_missing(self._client, name, self.known_topics)
+                raise job_tables.NotReady(reason or f"table {'.'.join(name)} is not in the last state of its job")
             source.found = found[name]
         self._state_ends.update(ends)
 

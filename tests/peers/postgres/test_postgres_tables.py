@@ -6,6 +6,7 @@ import sys
 import uuid
 from decimal import Decimal
 
+import duckdb
 import pytest
 
 import strandline as sl
@@ -57,6 +58,35 @@ def test_a_captured_table_has_the_types_of_the_database_in_sql(case: Case) -> No
     assert case.cluster.sql(f"SELECT count(*) FROM {case.name}.t").fetchall() == [(4,)]
     with pytest.raises(sl.JobError, match=r"column c7 .*\(0.33333333333333333333 is no DECIMAL"):
         case.cluster.sql(f"SELECT max(c7) FROM {case.name}.t").fetchall()
+
+
+def test_a_plain_numeric_needs_a_cast_for_a_product_and_a_scale_for_a_long_fraction(case: Case) -> None:
+    case.db.table("t", "id int PRIMARY KEY, price numeric, rate numeric")
+    case.after("INSERT INTO t VALUES (1, 200, 1.5)")
+    with pytest.raises(duckdb.OutOfRangeException, match="Overflow"):
+        case.cluster.sql(f"SELECT price * rate FROM {case.name}.t").fetchall()
+    product = f"SELECT price::DECIMAL(38, 2) * rate::DECIMAL(38, 6) FROM {case.name}.t"
+    assert case.cluster.sql(product).fetchall() == [(300,)]
+    case.after("UPDATE t SET rate = 1 / 3.0")
+    with pytest.raises(sl.JobError, match="is no DECIMAL"):
+        case.cluster.sql(product).fetchall()
+    case.after("ALTER TABLE t ALTER rate TYPE numeric(12, 6)")
+    assert case.cluster.sql(f"FROM {case.name}.t").fetchall() == [(1, 200, Decimal("0.333333"))]
+
+
+def test_sql_and_views_say_that_a_reset_capture_has_no_tables(small: Case) -> None:
+    query = f"SELECT sum(v) AS total FROM {small.name}.t"
+    reason = f"capture '{small.name}' has no tables until it runs"
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="is no topic"):
+        small.cluster.sql(f"FROM {small.name}.other")
+    with small.cluster.view(f"{small.name}_total", query).start() as live:
+        until("the view has a result", lambda: live.status().written == 1)
+        small.capture().reset()
+        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match=reason):
+            small.cluster.sql(query)
+        until("the view waits for the capture", lambda: reason in str(live.status().waits_for))
+        small.after("UPDATE t SET v = 5 WHERE id = 1")
+        until("the view goes on", lambda: live.to_polars()["total"].item() == 7)
 
 
 def test_sql_names_a_table_that_is_being_read(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
