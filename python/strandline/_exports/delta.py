@@ -211,9 +211,7 @@ class DeltaTarget(Target):
         conditions = []
         for name in self.spec.key:
             column = '"' + name.replace('"', '""') + '"'
-            # Only `=` lets the merge skip files by their statistics.
-            operator = "IS NOT DISTINCT FROM" if rows[name].null_count else "="
-            conditions.append(f"(target.{column} {operator} source.{column})")
+            conditions.append(f"(target.{column} = source.{column})")
         merge = table.merge(
             rows.rename_columns({DELETED: _MARKER}),
             " AND ".join(conditions),

@@ -32,6 +32,7 @@ _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 _WITH_FIELDS = ("auto", "json", "schema", "debezium")
 # The size above which a rejected record is only named. As JSON it may be six times as large.
 _LARGE = 128 << 10
+_MOVED_KEY = "A column that is sent as the record's key is in the value only with send_table(keep=True)"
 
 
 class Step(NamedTuple):
@@ -71,6 +72,10 @@ class Reader:
         rows = self._named(pa.Table.from_batches(batches or [], reading.schema(scan)), scan)
         count = rows.num_rows
         rows = self._with_deletions(rows, records)
+        for name in self._spec.key:
+            if rows[name].null_count:
+                reason = f"it has no value for the key column {name}. {_MOVED_KEY}"
+                rows = _with_reason(rows, rows[name].is_null(), reason)
         rows = folders.with_time_parts(self._spec, rows)
         for mask, reason in folders.misfits(self._spec, rows):
             rows = _with_reason(rows, mask, reason)

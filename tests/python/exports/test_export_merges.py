@@ -29,14 +29,14 @@ def test_a_table_equals_the_last_record_of_each_key(table: Lake) -> None:
         assert table.rows().sort_by("id").to_pylist() == [row for _, row in sorted(expected.items()) if row]
 
 
-def test_a_view_with_null_and_dates_in_its_key_becomes_a_table(tmp_path: Path) -> None:
+def test_a_view_with_dates_in_its_key_becomes_a_table(tmp_path: Path) -> None:
     query = 'SELECT shop AS "the Shop", day::DATE AS day, sum(n) AS total FROM latest.sales GROUP BY ALL'
     schema = {"the Shop": pa.string(), "day": pa.date32(), "total": pa.int64()}
     with sl.Cluster() as cluster:
         view = cluster.view("totals", query, key=["the Shop", "day"])
         options: dict[str, Any] = {"schema": schema, "key": ["the Shop", "day"], "partition_by": "day"}
         export = cluster.export("lake", "totals", tmp_path, format="delta", **options)
-        sale = {"shop": None, "day": "2026-01-01", "n": 1}
+        sale = {"shop": "c", "day": "2026-01-01", "n": 1}
         for change in [{1: sale, 2: {**sale, "shop": "a"}}, {3: sale}, {2: None}, {1: None, 3: {**sale, "shop": "b"}}]:
             put(cluster, "sales", change)
             view.run(until="latest")
@@ -63,6 +63,16 @@ def test_the_events_of_a_database_become_its_table(table: Lake) -> None:
     table.send(["null"], partition=0, key={"id": 3})
     table.run(**options)
     assert table.rows().to_pylist() == [{"id": 1, "price": 50, "op": "own"}]
+
+
+def test_a_row_with_a_null_in_its_key_does_not_fit(table: Lake) -> None:
+    with table.cluster.producer() as producer:
+        producer.send_table(table.topic, [{"id": id, "price": 5} for id in range(3)], key="id", key_format="text")
+    table.send([{"id": 7, "price": 6}])
+    with pytest.raises(sl.JobError, match=r"no value for the key column id\. .*send_table\(keep=True\)"):
+        table.run(**PRICES)
+    assert table.run(**PRICES, errors="reject").rejected == 3
+    assert table.rows().to_pylist() == [{"id": 7, "price": 6}]
 
 
 def test_a_merge_without_changes_and_a_new_column_are_saved(table: Lake) -> None:
