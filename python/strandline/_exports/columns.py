@@ -8,6 +8,24 @@ import pyarrow as pa
 
 from strandline._arrow import empty_table
 
+# The note that `_schemas/columns.py` gives to a required field of a model.
+_REQUIRED = b"strandline.required"
+
+
+def required(declared: pa.Schema) -> set[str]:
+    """Return the top-level fields of a declared schema that must not be null."""
+    return {field.name for field in declared if not field.nullable or _REQUIRED in (field.metadata or {})}
+
+
+def without_required(declared: pa.Schema) -> pa.Schema:
+    """Return the schema for the scan, which would otherwise warn that a required column is written as null."""
+    fields = []
+    for field in declared:
+        notes = dict(field.metadata or {})
+        notes.pop(_REQUIRED, None)
+        fields.append(pa.field(field.name, field.type, metadata=notes or None))
+    return pa.schema(fields, declared.metadata)
+
 
 def to_text(schema: pa.Schema) -> str:
     """Return a schema as a state has it."""

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 
 from strandline._arrow import text
 from strandline._exports import deletions, folders
+from strandline._exports.columns import required, without_required
 from strandline._exports.specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
 from strandline._jobs.topics import OF_RECORDS
 from strandline._scans import formats, latest, reading
@@ -57,6 +58,9 @@ class Reader:
         self._spec = spec
         self._topic = topic
         self._pause = pause
+        declared = None if spec.schema is None else pa.schema(spec.schema)
+        self._required = set() if declared is None else required(declared)
+        self._schema = None if declared is None else without_required(declared)
         # The format that records have decided in place of "auto", for a declared schema.
         self.decided_format: str | None = None
 
@@ -69,13 +73,19 @@ class Reader:
         if batches is None:
             scan = scan.widened()
             batches, ends, has_gaps = self._batches(scan, is_whole)
-        rows = self._named(pa.Table.from_batches(batches or [], reading.schema(scan)), scan)
+        scanned = pa.Table.from_batches(batches or [], reading.schema(scan))
+        rows = self._named(scanned, scan)
         count = rows.num_rows
         rows = self._with_deletions(rows, records)
         for name in self._spec.key:
             if rows[name].null_count:
                 reason = f"it has no value for the key column {name}. {_MOVED_KEY}"
                 rows = _with_reason(rows, rows[name].is_null(), reason)
+        for field, is_null in self._required_nulls(scanned, scan, records):
+            rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
+        if not self._spec.key and pc.any(rows[DELETED]).as_py():
+            # Without a key, a tombstone is no row.
+            rows = rows.filter(pc.invert(rows[DELETED]))
         rows = folders.with_time_parts(self._spec, rows)
         for mask, reason in folders.misfits(self._spec, rows):
             rows = _with_reason(rows, mask, reason)
@@ -108,7 +118,7 @@ class Reader:
 
     def _shaped(self, records: NativeScan, value_format: str) -> NativeScan:
         spec = self._spec
-        options = {"key_format": spec.key_format, "value_format": value_format, "schema": spec.schema}
+        options = {"key_format": spec.key_format, "value_format": value_format, "schema": self._schema}
         options |= {"columns": spec.columns or ["value"], "errors": "column", "tombstones": DELETED}
         return latest.shaped(self._topic, records, **options)._native
 
@@ -173,8 +183,33 @@ class Reader:
                 columns = {name if it == f"value.{name}" else it: cells for it, cells in columns.items()}
         return for_parquet(pa.table(columns | own))
 
+    def _required_nulls(
+        self, scanned: pa.Table, scan: NativeScan, records: NativeScan
+    ) -> list[tuple[str, pa.ChunkedArray]]:
+        """Return each required field that has nulls, and a mask of the rows that lack it and are no deletions."""
+        sources = self._spec.columns if isinstance(self._spec.columns, dict) else {}
+        nulls = {}
+        for name, content in scan.columns:
+            source = sources.get(name, name)
+            field = source if source in self._required else source.removeprefix("value.")
+            if content == "field" and field in self._required and scanned[name].null_count:
+                nulls[field] = scanned[name].is_null()
+        if not nulls:
+            return []
+        if self._spec.value_format == "debezium":
+            # The event of a deletion may have only the key of its row.
+            has_row = pc.is_in(self._operations(records, scanned.num_rows), pa.array(["c", "r", "u"]))
+        else:
+            has_row = pc.invert(scanned[DELETED])
+        return [(field, pc.and_(is_null, has_row)) for field, is_null in nulls.items()]
+
+    def _operations(self, records: NativeScan, count: int) -> pa.ChunkedArray:
+        """Return the `op` of the first `count` events of Debezium."""
+        options = {"value_format": "debezium", "schema": pa.schema([]), "columns": ["op"], "errors": "null"}
+        return latest.shaped(self._topic, records, limit=count, **options).to_pyarrow()["op"]
+
     def _with_deletions(self, rows: pa.Table, records: NativeScan) -> pa.Table:
-        """Give each tombstone its key columns. Without a key, a tombstone is no row."""
+        """Give each tombstone its key columns."""
         spec = self._spec
         is_deletion = None
         if spec.key and spec.value_format == "debezium":
@@ -186,10 +221,8 @@ class Reader:
         is_tombstone = rows[DELETED].combine_chunks()
         if is_deletion is not None:
             rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_deletion)
-        if not is_tombstone.true_count:
+        if not spec.key or not is_tombstone.true_count:
             return rows
-        if not spec.key:
-            return rows.filter(pc.invert(is_tombstone))
         positions = rows.select([PARTITION, OFFSET]).filter(is_tombstone)
         scan = latest.shaped(self._topic, selected(records, *positions.columns), **self._key_options())
         sources = [spec.columns.get(it, it) if isinstance(spec.columns, dict) else it for it in spec.key]
@@ -207,8 +240,7 @@ class Reader:
 
     def _of_changes(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
         """Return Debezium's events as rows of their table, and for each whether it deletes its key."""
-        options = {"value_format": "debezium", "schema": pa.schema([]), "columns": ["op"], "errors": "null"}
-        operations = latest.shaped(self._topic, records, limit=rows.num_rows, **options).to_pyarrow()["op"]
+        operations = self._operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
         is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
         rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_tombstone)

@@ -146,6 +146,33 @@ def test_a_record_that_does_not_fit_stops_it_or_is_rejected(lake: Lake) -> None:
     assert found == [(1, "k", '{"n":"two"}'), (2, "k", "\\xff")]
 
 
+@pytest.mark.parametrize("misfit", [{"day": "2026-01-01"}, {"n": None, "day": "2026-01-01"}])
+def test_a_record_without_a_required_field_does_not_fit(lake: Lake, misfit: dict[str, Any]) -> None:
+    lake.send([misfit], partition=0)
+    with pytest.raises(sl.JobError, match=r"offset 0 of .* no value for the field n, which the schema requires"):
+        lake.run(schema=Sale)
+    lake.send([{"n": 1, "day": "2026-01-01"}, None], key="k")
+    assert lake.run(schema=Sale, errors="reject")[:3] == (3, 1, 1)
+    assert lake.rows().to_pylist() == [{"n": 1, "day": dt.date(2026, 1, 1), "tip": None}]
+
+
+@pytest.mark.parametrize("columns", [None, ["offset", "value"], ["value.offset"], {"own": "value.offset"}])
+def test_a_field_of_arrow_that_is_not_nullable_is_required(files: Lake, columns: Any) -> None:
+    files.send([{"offset": 1}, {"n": 2}])
+    schema = pa.schema([pa.field("offset", pa.int64(), nullable=False), pa.field("n", pa.int64())])
+    assert files.run(schema=schema, columns=columns, errors="reject")[:3] == (2, 1, 1)
+
+
+@pytest.mark.parametrize("key", [None, "n"])
+def test_a_deletion_needs_no_required_field(table: Lake, key: str | None) -> None:
+    created = {"before": None, "after": {"n": 1, "day": "2026-01-01"}, "op": "c", "source": {}}
+    deleted = {"before": {"n": 1}, "after": None, "op": "d", "source": {}}
+    incomplete = {**created, "after": {"n": 2}}
+    table.send([created, deleted, None, incomplete], partition=0, key="1")
+    assert table.run(schema=Sale, key=key, value_format="debezium", errors="reject").rejected == 1
+    assert table.column() == ([] if key else [1, 1])
+
+
 def test_records_that_were_deleted_before_their_export_stop_it(lake: Lake) -> None:
     lake.send([1, 2], partition=0)
     lake.run()
