@@ -8,6 +8,12 @@ from typing import Any
 
 import pyarrow as pa
 
+# The beginning of the reason why a tombstone does not fit.
+LACKS_KEY = "it is a tombstone whose key has no value for"
+_NUMBER_FORMATS = ("int16", "int32", "int64", "float32", "float64")
+# A key with a schema begins with a zero and the four bytes of the schema's id.
+_HEADER_BYTES = 5
+
 
 def key_values(key: Any, fields: list[str]) -> list[Any] | None:
     """Return the values that a record's key has for these fields: those of its object, or else the key as the only one.
@@ -35,3 +41,26 @@ def as_type(values: list[Any], kind: pa.DataType) -> pa.Array:
         return pa.array(values).cast(kind)
     except (pa.ArrowException, TypeError) as error:
         raise ValueError(str(error)) from None
+
+
+def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_format: str) -> str:
+    """Return why a tombstone with this key does not fit the key columns, and what would be right."""
+    problem = f"{LACKS_KEY} {', '.join(names)}"
+    likely = key_format if key is None else _likely_format(key, kinds)
+    if likely == key_format or (likely, key_format) == ("text", "json"):
+        return f"{problem}: its key must be a JSON object with the key columns, or the value of the only one"
+    return f'{problem}: give the export key_format="{likely}"'
+
+
+def _likely_format(key: bytes, kinds: list[pa.DataType]) -> str:
+    """Return the format that the bytes of a key suggest for columns of these types."""
+    if key.isascii() and key.decode().isprintable():
+        return "text"
+    if len(kinds) == 1:
+        for word, is_kind in (("int", pa.types.is_integer), ("float", pa.types.is_floating)):
+            number_format = f"{word}{8 * len(key)}"
+            if is_kind(kinds[0]) and number_format in _NUMBER_FORMATS:
+                return number_format
+        if "binary" in str(kinds[0]):
+            return "binary"
+    return "schema" if key.startswith(b"\0") and len(key) > _HEADER_BYTES else "text"

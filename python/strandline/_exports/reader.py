@@ -224,7 +224,8 @@ class Reader:
         if not spec.key or not is_tombstone.true_count:
             return rows
         positions = rows.select([PARTITION, OFFSET]).filter(is_tombstone)
-        scan = latest.shaped(self._topic, selected(records, *positions.columns), **self._key_options())
+        tombstones = selected(records, *positions.columns)
+        scan = latest.shaped(self._topic, tombstones, **self._key_options())
         sources = [spec.columns.get(it, it) if isinstance(spec.columns, dict) else it for it in spec.key]
         fields = [it.removeprefix("value.") for it in sources]
         keys = [deletions.key_values(key, fields) for key in scan.to_pyarrow()["key"].to_pylist()]
@@ -234,9 +235,16 @@ class Reader:
             if source != "key":
                 filled = pc.replace_with_mask(rows[name].combine_chunks(), is_tombstone, cells)
                 rows = rows.set_column(rows.column_names.index(name), name, filled)
+        if not fits.false_count:
+            return rows
         lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(fits))
-        reason = f"it is a tombstone whose key has no value for {', '.join(spec.key)}: name its key_format"
-        return _with_reason(rows, lacks_key, reason)
+        raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
+        reasons = []
+        for key, has_fit in zip(raw_keys, fits.to_pylist(), strict=True):
+            if not has_fit:
+                reasons.append(deletions.reason(key, spec.key, kinds, spec.key_format))
+        all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, pa.array(reasons, pa.string()))
+        return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
 
     def _of_changes(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
         """Return Debezium's events as rows of their table, and for each whether it deletes its key."""

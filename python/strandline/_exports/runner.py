@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from strandline import errors
 from strandline._clock import monotonic
-from strandline._exports import columns
+from strandline._exports import columns, deletions
 from strandline._exports.reader import STEP_BYTES, Reader
 from strandline._exports.specs import FORMAT, STEPS_PER_FAILOVER, from_saved, to_saved
 from strandline._exports.target import Overtaken, visible
@@ -304,7 +304,9 @@ class _Steps:
             partition, offset, reason = (column[0].as_py() for column in step.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
             advice = f'Change the schema, or let errors="reject" put such records into {self._spec.rejected_topic}'
-            raise errors.JobError(f"{self._runner.title} cannot write {record}, because {reason}. {advice}")
+            problem = f"{self._runner.title} cannot write {record}, because {reason}"
+            # A rejected tombstone would leave its row in the table for good.
+            raise errors.JobError(problem if reason.startswith(deletions.LACKS_KEY) else f"{problem}. {advice}")
         if step.rows is None:
             return None
         rows = self._target.prepared(step.rows, self._state)

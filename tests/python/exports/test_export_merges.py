@@ -86,14 +86,31 @@ def test_a_merge_without_changes_and_a_new_column_are_saved(table: Lake) -> None
     assert table.rows().sort_by("id")["tip"].to_pylist() == [None, 1]
 
 
-def test_a_tombstone_whose_key_does_not_fit_is_no_silent_loss(table: Lake) -> None:
-    table.send([{"id": 1, "price": 5}, {"id": 2, "price": 5}])
+@pytest.mark.parametrize(
+    ("kind", "key_format"), [(pa.int64(), "int64"), (pa.int32(), "int32"), (pa.int64(), "text"), (pa.int64(), "avro")]
+)
+def test_the_error_for_a_tombstone_names_the_format_of_its_key(table: Lake, kind: pa.DataType, key_format: Any) -> None:
+    table.send([{"id": 200, "price": 5}, {"id": 2, "price": 5}])
     table.run(**PRICES)
-    table.send([None], key=(1).to_bytes(8, "big"))
-    with pytest.raises(sl.JobError, match="it is a tombstone whose key has no value for id: name its key_format"):
-        table.run(**PRICES)
-    table.run(**PRICES, key_format="int64")
+    deletion = pa.table({"id": pa.array([200], kind), "deleted": [True]})
+    options: dict[str, Any] = {"key_format": key_format} if key_format in ("text", "avro") else {}
+    if key_format == "avro":
+        options["key_schema"] = pa.schema({"id": kind})
+    with table.cluster.producer() as producer:
+        producer.send_table(table.topic, deletion, key="id", tombstones="deleted", **options)
+    expected = "schema" if key_format == "avro" else key_format
+    with pytest.raises(sl.JobError, match=f'whose key has no value for id: .*key_format="{expected}"') as caught:
+        table.run(**PRICES, key_format="int64" if key_format == "text" else "text")
+    assert "reject" not in str(caught.value)
+    table.run(**PRICES, key_format=expected)
     assert table.column("id") == [2]
+
+
+@pytest.mark.parametrize("key", [None, "none", {"other": 1}])
+def test_no_format_is_advised_for_a_tombstone_that_lacks_the_key(table: Lake, key: Any) -> None:
+    table.send([None], key=key)
+    with pytest.raises(sl.JobError, match="no value for id: its key must be a JSON object with"):
+        table.run(**PRICES)
 
 
 def test_a_tombstone_that_compaction_has_removed_stops_it(tmp_path: Path) -> None:
