@@ -11,8 +11,6 @@ import pyarrow as pa
 # The beginning of the reason why a tombstone does not fit.
 LACKS_KEY = "it is a tombstone whose key has no value for"
 _NUMBER_FORMATS = ("int16", "int32", "int64", "float32", "float64")
-# A key with a schema begins with a zero and the four bytes of the schema's id.
-_HEADER_BYTES = 5
 
 
 def key_values(key: Any, fields: list[str]) -> list[Any] | None:
@@ -43,10 +41,12 @@ def as_type(values: list[Any], kind: pa.DataType) -> pa.Array:
         raise ValueError(str(error)) from None
 
 
-def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_format: str) -> str:
+def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_format: str, has_schema: bool) -> str:
     """Return why a tombstone with this key does not fit the key columns, and what would be right."""
     problem = f"{LACKS_KEY} {', '.join(names)}"
-    likely = key_format if key is None else _likely_format(key, kinds)
+    likely = key_format
+    if key is not None:
+        likely = "schema" if has_schema else _likely_format(key, kinds)
     if likely == key_format or (likely, key_format) == ("text", "json"):
         return f"{problem}: its key must be a JSON object with the key columns, or the value of the only one"
     return f'{problem}: give the export key_format="{likely}"'
@@ -63,4 +63,4 @@ def _likely_format(key: bytes, kinds: list[pa.DataType]) -> str:
                 return number_format
         if "binary" in str(kinds[0]):
             return "binary"
-    return "schema" if key.startswith(b"\0") and len(key) > _HEADER_BYTES else "text"
+    return "text"

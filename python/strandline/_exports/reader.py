@@ -239,10 +239,12 @@ class Reader:
             return rows
         lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(fits))
         raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
+        # A key in Avro may have as many bytes as a number, so the registry decides.
+        has_schema = latest.shaped(self._topic, tombstones, columns=["key"], key_format="auto").key_format == "schema"
         reasons = []
         for key, has_fit in zip(raw_keys, fits.to_pylist(), strict=True):
             if not has_fit:
-                reasons.append(deletions.reason(key, spec.key, kinds, spec.key_format))
+                reasons.append(deletions.reason(key, spec.key, kinds, spec.key_format, has_schema))
         all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, pa.array(reasons, pa.string()))
         return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
 
