@@ -153,6 +153,10 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start with the longest files, because otherwise a worker would have one left when the others are done."""
+    for item in items:
+        if item.get_closest_marker("peer"):
+            # The libraries of peers warn on their own account. A test's own markers come later, and so win.
+            item.add_marker(pytest.mark.filterwarnings("default"), append=False)
     items.sort(key=lambda item: RANKS.get(item.nodeid.partition("::")[0], len(FIRST)))
 
 

@@ -19,7 +19,6 @@ from strandline.scan import Scan
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
-    from pathlib import Path
 
     from strandline._scans.syntax import Name
     from strandline._strandline import Client, Cluster, DataDir, NativeScan
@@ -175,7 +174,7 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
 
 
 def of_command(
-    query: str, keywords: str, data_dir: Path | None, options: list[tuple[str, str]], limit: int | None
+    query: str, keywords: str, data_dir: str | None, options: list[tuple[str, str]], limit: int | None
 ) -> Iterator[Any]:
     """Yield the rows for ``strandline sql``: once, or with ``--watch`` after each change. `keywords` is JSON."""
     warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)

@@ -96,6 +96,8 @@ mod _strandline {
 /// Runs the query of `strandline sql` in DuckDB.
 fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Results, String> {
     let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
+    // As a `pathlib.Path`, a URL would lose a slash.
+    let data_dir = data_dir.map(std::path::PathBuf::into_os_string);
     let results = Python::attach(|py| {
         let results = strandline_python_names::sql::of_command.call(py, (text, keywords, data_dir, options, limit));
         let results = results.and_then(|results| results.try_iter());

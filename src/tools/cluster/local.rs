@@ -450,6 +450,19 @@ impl LocalCluster {
         }
     }
 
+    /// Waits until there is a [`LocalCluster::failure`]. Returns `None` if the cluster is dropped first.
+    pub fn failed(self: &Arc<Self>) -> impl Future<Output = Option<String>> + Send + use<> {
+        let (cluster, mut changes) = (Arc::downgrade(self), self.changes.subscribe());
+        async move {
+            loop {
+                if let Some(failure) = cluster.upgrade()?.failure() {
+                    return Some(failure);
+                }
+                changes.changed().await.ok()?;
+            }
+        }
+    }
+
     /// Returns whether the brokers have processes of their own.
     pub fn is_apart(&self) -> bool {
         self.members.iter().any(|member| matches!(member.runner, Runner::Apart(_)))

@@ -23,6 +23,7 @@ use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use parking_lot::RwLock;
+use percent_encoding::percent_decode_str;
 use strandline_common::os;
 
 use cloud::Cloud;
@@ -129,7 +130,10 @@ impl Store {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::in_folder(FilePath::new(url)) };
         let unknown = || StoreError::Url(url.to_owned());
         if scheme == "file" {
-            return Store::in_folder(FilePath::new(os::path_in_url(rest)));
+            let path = os::path_in_url(rest);
+            // A folder whose name has the escapes themselves keeps its objects.
+            let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
+            return Store::in_folder(FilePath::new(decoded.as_deref().unwrap_or(path)));
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let root = Path::parse(folder).map_err(|_| unknown())?;

@@ -22,7 +22,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def store(tmp_path: Path) -> Path:
-    return tmp_path / "store"
+    return tmp_path / "my störe"
 
 
 @pytest.fixture
@@ -74,12 +74,15 @@ def test_a_reader_needs_no_broker_and_does_not_disturb_one(url: str, store: Path
             producer.send_table("orders", [{"item": "tea"}], value_format="avro")
         scan = sl.open_log(url).topic("orders").scan(value_format="avro")
         assert pickle.loads(pickle.dumps(scan)).to_polars()["item"].to_list() == ["tea"]
+        send(cluster, "deleted", b"x")
+        cluster.topic("deleted").delete()
+        assert "deleted" not in sl.open_log(url).topics()
         with cluster.producer(transactional_id="job") as producer, producer.transaction():
             producer.send_table("orders", [{"item": "milk"}], value_format="avro")
         cluster.brokers[0].kill()
     objects = sorted(store.rglob("*"))
     assert sl.open_log(url).sql("SELECT item FROM orders").fetchall() == [("tea",), ("milk",)]
-    for command in (["scan", "orders", "--value-format", "avro"], ["find", "milk"]):
+    for command in (["scan", "orders", "--value-format", "avro"], ["find", "milk"], ["sql", "FROM orders"]):
         done = subprocess.run([strandline_binary(), *command, "--data-dir", url], capture_output=True, check=True)
         assert b"milk" in done.stdout
     assert sorted(store.rglob("*")) == objects
@@ -88,14 +91,15 @@ def test_a_reader_needs_no_broker_and_does_not_disturb_one(url: str, store: Path
 def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "process"]) -> None:
     first = sl.Cluster(url, isolation=isolation)
     send(first, "orders", b"kept")
-    late = first.producer(delivery_timeout_ms=1000, request_timeout_ms=500)
+    late = first.producer()
     late.send("orders", b"also kept").result()
     with sl.Cluster(url) as second:
-        with pytest.raises(sl.KafkaError):
+        with pytest.raises(sl.KafkaError, match="closed"):
             late.send("orders", b"too late").result()
         until("the first has ended", lambda: first.brokers[0].state == "died")
-        with pytest.raises(KafkaStorageError, match=TAKEN_OVER):
+        with pytest.raises(KafkaStorageError, match=TAKEN_OVER) as raised:
             first.topics()
+        assert not raised.value.retriable, "jobs would try again for ever"
         with pytest.raises(KafkaStorageError, match=TAKEN_OVER):
             first.close()
         assert values(second, "orders") == [b"kept", b"also kept"]

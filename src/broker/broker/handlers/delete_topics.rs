@@ -8,10 +8,12 @@
 //!   quota                       `controller_mutation_rate`: from version 5 on, THROTTLING_QUOTA_EXCEEDED for each topic
 //!                               while the client is over it; before, its connection is muted afterwards
 //!   the files                   stay in a folder named `-delete` until file.delete.delay.ms has passed
+//!   a bucket                    the response waits until the store has that name, because readers without a broker go by it
 
 use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
+use strandline_log::fs::Remote;
 use strandline_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };
@@ -39,6 +41,11 @@ pub(super) async fn handle(
             error_code: code,
             error_message: (code != ErrorCode::NONE).then(|| Str::from(code.message())),
         });
+    }
+    if let Some(bucket) = &metadata.node.bucket {
+        metadata.published().await;
+        // The metadata is stored, so the topics are deleted even if this fails.
+        let _ = bucket.stored().await;
     }
     context.mute(quota.pause());
     Ok(Outcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
