@@ -41,6 +41,7 @@ FIRST = (
         "peers/storage/test_store_faults.py",
         "peers/storage/test_iceberg_store.py",
         "peers/storage/test_export_store.py",
+        "peers/storage/test_bucket_store.py",
     ),
     ("peers/cluster/test_apart.py",),
     ("peers/cluster/test_procedures.py",),

@@ -157,9 +157,9 @@ def main(megabytes: int, write: bool) -> None:
     """Print the table."""
     with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
         site = Site(s3, proxy)
-        figures = large_writes(site, 10) | large_writes(site, megabytes)
+        figures = small_writes(site)
         print(figures, file=sys.stderr)
-        figures |= small_writes(site)
+        figures |= large_writes(site, 10) | large_writes(site, megabytes)
     publish("bucket", table(["", "one run"], ([label, shown(value)] for label, value in figures.items())), write=write)
 
 

@@ -49,6 +49,9 @@ pub struct Bucket {
     runtime: Mutex<Option<Runtime>>,
 }
 
+/// A data dir that is only read, and a sentence if its state may not last.
+type Found = (Arc<Bucket>, Option<String>);
+
 /// What the file system, the open files and the tasks share.
 pub(crate) struct Shared {
     pub(crate) url: String,
@@ -98,7 +101,7 @@ impl Bucket {
     ///
     /// # Errors
     /// [`BucketError`].
-    pub fn read(options: BucketOptions) -> Result<Option<(Arc<Bucket>, Option<String>)>, BucketError> {
+    pub fn read(options: BucketOptions) -> Result<Option<Found>, BucketError> {
         let bucket = Bucket::new(options)?;
         let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state())? {
             Reading::Absent => return Ok(None),

@@ -113,7 +113,8 @@ fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file()
 
 #[test]
 fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
-    let damages: [(fn(&Site), &str); 4] = [
+    type Damage = fn(&Site);
+    let damages: [(Damage, &str); 4] = [
         (
             |site| site.delete("journal/0000000001-0000000001.changes"),
             "the object before journal/0000000001-0000000002",
