@@ -136,7 +136,7 @@ def large_writes(site: Site, megabytes: int) -> Figures:
     with site.start(name) as cluster:
         cluster.create_topic("rows")
         before = site.proxy.uploaded
-        sending = timed(lambda: cluster.producer().send_table("rows", rows, value="value", value_format="binary"))
+        sending = timed(lambda: cluster.producer().send_table("rows", rows, value="value"))
         uploaded = site.proxy.uploaded - before
         cluster.brokers[0].kill()
     began = time.perf_counter()
@@ -156,6 +156,7 @@ def large_writes(site: Site, megabytes: int) -> Figures:
 def main(megabytes: int, write: bool) -> None:
     """Print the table."""
     with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
+        s3.await_conditional_writes()
         site = Site(s3, proxy)
         figures = small_writes(site)
         print(figures, file=sys.stderr)

@@ -33,6 +33,18 @@ class Seaweed:
         keys = {"aws_access_key_id": key, "aws_secret_access_key": key * 2}
         return {**keys, "aws_endpoint": self.endpoint, "aws_region": "us-east-1"}
 
+    def await_conditional_writes(self) -> None:
+        """Wait until "create if absent" works. It hangs for the first 15 s, which is longer than a start waits."""
+        import strandline as sl
+
+        def starts() -> bool:
+            with contextlib.suppress(sl.errors.KafkaStorageError):
+                sl.Cluster("s3://bucket/first", object_store_options=as_config(self.options())).close()
+                return True
+            return False
+
+        until("a broker starts on SeaweedFS", starts, 180)
+
     def reader_options(self, key: str = FIRST_KEY) -> dict[str, str]:
         """Return the same options with the names of Iceberg."""
         keys = {"s3.access-key-id": key, "s3.secret-access-key": key * 2}

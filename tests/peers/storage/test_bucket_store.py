@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-import polars as pl
 import pytest
 
 import strandline as sl
@@ -20,10 +19,8 @@ from support.waiting import until
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _first_write(s3: Seaweed) -> None:
-    """SeaweedFS creates its volumes at the first write, which may take longer than a start waits."""
-    options = {**s3.options(), "aws_allow_http": "true"}
-    pl.DataFrame({"n": [1]}).write_parquet("s3://bucket/first.parquet", storage_options=options)
+def _ready(s3: Seaweed) -> None:
+    s3.await_conditional_writes()
 
 
 @pytest.fixture
