@@ -75,6 +75,11 @@ def row_of(kind: type[jobs.Kind]) -> object:
     return pytest.param(kind, id=kind.__name__, marks=[pytest.mark.peer] if kind.needs_postgres else [])
 
 
+def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
+    """Run a test for all kinds of job but these."""
+    return pytest.mark.parametrize("site", [row_of(kind) for kind in jobs.KINDS if kind not in kinds], indirect=True)
+
+
 @pytest.fixture(params=map(row_of, jobs.KINDS))
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     """A job that has delivered the numbers 0 to 9."""
@@ -171,9 +176,9 @@ def test_promote(site: Site) -> None:
     site.check_next_run(20)
 
 
+# These have no state in a topic.
+@except_for(jobs.Mirror, jobs.Sink)
 def test_start_before_promote(site: Site) -> None:
-    if not any(topic.endswith("-state") for topic in site.cluster.topics()):
-        pytest.skip("this kind of job has no state in a topic")
     old = site.cluster
     site.move_to(sl.Cluster())
     site.cluster.mirror(old).run(until="latest")
@@ -181,9 +186,9 @@ def test_start_before_promote(site: Site) -> None:
         site.kind.job(site.cluster).start().wait(20)
 
 
+# These do not stop for a topic of unknown origin.
+@except_for(jobs.Mirror, jobs.View, jobs.Capture)
 def test_promote_without_describe_configs(site: Site) -> None:
-    if isinstance(site.kind, jobs.Mirror | jobs.View | jobs.Capture):
-        pytest.skip("this kind of job does not stop for a topic of unknown origin")
     old = site.cluster
     site.move_to(sl.Cluster())
     site.cluster.mirror(old).run(until="latest")
@@ -225,10 +230,10 @@ def test_failover(site: Site) -> None:
     assert max(counts.values()) == 1
 
 
+# A mirror has no job on the second site that the first one could disturb.
+@except_for(jobs.Mirror)
 @pytest.mark.filterwarnings("ignore:.*continues after a failover")
 def test_old_site_returns(site: Site) -> None:
-    if isinstance(site.kind, jobs.Mirror):
-        pytest.skip("a mirror has no job on the second site that the first one could disturb")
     old = site.cluster
     site.move_to(sl.Cluster())
     site.cluster.mirror(old).run(until="latest")

@@ -219,17 +219,17 @@ def test_a_table_larger_than_the_buffer_is_waited_for(cluster: sl.Cluster, topic
 
 
 @pytest.mark.parametrize(
-    ("of_topic", "of_producer", "may_describe", "largest"),
+    ("of_topic", "of_producer", "may_describe", "largest", "joined"),
     [
-        ({}, {}, True, 256 << 10),
-        ({"max_message_bytes": 200_000}, {"acks": 1}, True, 50_000),
-        ({"max_message_bytes": 20_000}, {"acks": 1}, True, 16_384),
-        ({}, {"batch_size": 16_384}, True, 16_384),
-        ({}, {}, False, 16_384),
+        ({}, {}, True, 256 << 10, 1_000_000),
+        ({"max_message_bytes": 200_000}, {"acks": 1}, True, 50_000, 200_000),
+        ({"max_message_bytes": 20_000}, {"acks": 1}, True, 16_384, 20_000),
+        ({}, {"batch_size": 16_384}, True, 16_384, 16_384),
+        ({}, {}, False, 16_384, 16_384),
     ],
 )
 def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
-    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
+    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int, joined: int
 ) -> None:
     values = [f"{number:01000}" for number in range(8_000)]
     with sl.Cluster() as cluster:
@@ -242,7 +242,8 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
         assert topic.to_pyarrow(value_format="text")["value"].to_pylist() == values
         batches = [request for request in broker.requests() if request.api == "Produce"]
     assert not any(batch.error for batch in batches)
-    assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= largest
+    # If the broker's answers take 20 ms, waiting batches are joined, within the limit of the topic.
+    assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= joined
 
 
 @pytest.mark.parametrize("acks", ["all", 0])
