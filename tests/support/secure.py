@@ -20,6 +20,7 @@ from .brokers import (
     wait_for_port,
 )
 from .realm import Realm
+from .waiting import until
 
 # The password of every keystore here.
 STORE = "store-secret"
@@ -182,6 +183,9 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
     with (log.with_suffix(".out") if is_kafka else log).open("ab") as output:
         process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder, env=environment)
     wait_for_port(ports["PLAINTEXT"], process, 200, log, host="localhost")
+    if not is_kafka:
+        # Its ports are open before it has decrypted its keystores, which takes long in an unoptimized build.
+        until("the broker is ready", lambda: "strandline is ready" in log.read_text(errors="replace"), 300)
     name = "Apache Kafka" if is_kafka else "strandline"
     return SecureBroker(Broker(name, f"localhost:{ports['PLAINTEXT']}", data_dir, log, process), keys, ports)
 
