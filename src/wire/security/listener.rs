@@ -14,7 +14,9 @@ use strandline_config::listener::ListenerSpec;
 use strandline_config::security::{self as key, SecurityKeys};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::SetupError;
 use super::ending::Ending;
@@ -28,7 +30,7 @@ use super::sasl::Mechanism;
 use super::sasl::server::Passwords;
 use super::store;
 use super::tls::{TlsSettings, system};
-use super::trust::ClientTrust;
+use super::trust::{ClientTrust, is_for};
 
 /// How often the files of certificates are looked at, at most.
 const LOOK: Duration = Duration::from_secs(1);
@@ -90,6 +92,16 @@ pub struct Presented {
     pub first_to_expire: Option<Certificate>,
     /// Why changed files could not be read. The next start would fail for the same reason.
     pub unreadable: Option<SetupError>,
+    /// The listener's own certificate.
+    own: Option<CertificateDer<'static>>,
+}
+
+impl Presented {
+    /// Returns whether the listener's own certificate has the name of `host`; `None` if `host` is no name.
+    pub(super) fn names_host(&self, host: &str) -> Option<bool> {
+        let (_, certificate) = X509Certificate::from_der(self.own.as_ref()?).ok()?;
+        Some(is_for(&certificate, &ServerName::try_from(host).ok()?))
+    }
 }
 
 /// What was read from the settings of a listener.
@@ -97,6 +109,7 @@ struct Loaded {
     config: Arc<ServerConfig>,
     reading: u64,
     first_to_expire: Option<Certificate>,
+    own: Option<CertificateDer<'static>>,
 }
 
 /// Accepts TLS connections.
@@ -127,8 +140,12 @@ impl TlsServer {
     pub fn presented(&self) -> Option<Presented> {
         self.config.look();
         let loaded = self.config.get().ok()?;
-        let (reading, first_to_expire) = (loaded.reading, loaded.first_to_expire.clone());
-        Some(Presented { reading, first_to_expire, unreadable: self.config.unreadable() })
+        Some(Presented {
+            reading: loaded.reading,
+            first_to_expire: loaded.first_to_expire.clone(),
+            unreadable: self.config.unreadable(),
+            own: loaded.own.clone(),
+        })
     }
 
     /// Performs the handshake. Returns the stream, and the user of the client's certificate if it has one. `now` is on
@@ -179,12 +196,13 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
     let source = settings.identity.as_ref().ok_or_else(|| {
         SetupError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
     })?;
-    let own = source.load(builder.crypto_provider())?;
+    let identity = source.load(builder.crypto_provider())?;
     // A listener that asks for no certificates works without a readable truststore.
     let trusted = settings.trust.as_ref().and_then(|(source, password)| store::trusted(source, password.as_ref()).ok());
-    let first_to_expire = first_to_expire(&own.cert, &trusted.unwrap_or_default());
-    let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own))));
-    Ok(Arc::new(Loaded { config, reading, first_to_expire }))
+    let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
+    let own = identity.cert.first().cloned();
+    let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
+    Ok(Arc::new(Loaded { config, reading, first_to_expire, own }))
 }
 
 /// The logins of a listener.

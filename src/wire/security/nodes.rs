@@ -14,6 +14,7 @@ use strandline_config::{Values, broker, rules};
 
 use super::client::Login;
 use super::jaas::{self, LoginModule};
+use super::listener::Presented;
 use super::sasl::Mechanism;
 use super::tls::{TlsClient, TlsSettings};
 use super::{Security, SetupError};
@@ -153,27 +154,22 @@ pub struct NamedHosts {
 }
 
 impl NamedHosts {
-    /// Reads the certificates of the listeners for clients, and returns a warning for each that has lost its host.
-    pub fn review(&mut self, values: &Values) -> Vec<String> {
-        let mut warnings = Vec::new();
+    /// Returns a warning if the certificate of the listener `name` has lost its advertised host.
+    pub fn review(&mut self, values: &Values, name: &str, presented: &Presented) -> Option<String> {
         // The start of a node checks its listeners.
-        for endpoint in listener::advertised(values).unwrap_or_default() {
-            let (name, host) = (&endpoint.name, &endpoint.host);
-            if !listener::protocol_of(values, name).is_ok_and(|protocol| protocol.has_tls()) {
-                continue;
-            }
-            let settings = TlsSettings::of(&SecurityKeys::of_listener(values, name));
-            let entry = (name.clone(), host.clone());
-            match settings.ok().and_then(|settings| settings.names_host(host)) {
-                Some(true) => drop(self.known.insert(entry)),
-                Some(false) if self.known.contains(&entry) => warnings.push(format!(
-                    "clients will refuse listener {name}, because its new certificate is not for the advertised host {host}: \
-                     add that to the subjectAltName of the certificate"
-                )),
-                _ => {}
-            }
+        let advertised = listener::advertised(values).ok()?;
+        let host = advertised.into_iter().find(|endpoint| endpoint.name == name)?.host;
+        let entry = (name.to_owned(), host.clone());
+        if presented.names_host(&host)? {
+            self.known.insert(entry);
+            return None;
         }
-        warnings
+        self.known.contains(&entry).then(|| {
+            format!(
+                "clients will refuse listener {name}, because its new certificate is not for the advertised host {host}: \
+                 add that to the subjectAltName of the certificate"
+            )
+        })
     }
 }
 

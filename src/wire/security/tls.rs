@@ -13,13 +13,12 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::ending::Ending;
 use super::problem::explain;
 use super::renewed::Renewed;
 use super::store::{self, Source};
-use super::trust::{Trust, is_for};
+use super::trust::Trust;
 use super::{Secret, SetupError};
 
 /// Cipher suites by Java's name, which is also rustls's, and by OpenSSL's.
@@ -180,13 +179,6 @@ impl TlsSettings {
         let (own, issuers) = own.cert.split_first()?;
         let refused = trust.verify_server_cert(own, issuers, &name, &[], now).err()?;
         Some(explain(&io::Error::other(refused), host))
-    }
-
-    /// Returns whether the own certificate has the name of `host`; `None` if it cannot be read, or `host` is no name.
-    pub fn names_host(&self, host: &str) -> Option<bool> {
-        let own = self.identity.as_ref()?.load(&*self.provider().ok()?).ok()?;
-        let (_, certificate) = X509Certificate::from_der(own.cert.first()?).ok()?;
-        Some(is_for(&certificate, &ServerName::try_from(host).ok()?))
     }
 
     /// Returns the versions of TLS that may be used.

@@ -203,7 +203,9 @@ impl Health {
             let of_nodes = nodes::review_certificates(&node.values(), node.socket_clock.now());
             let mut refusals = of_nodes.unwrap_or_else(|error| vec![error.0]);
             let mut hosts = self.certificates.lock().hosts.clone();
-            refusals.extend(hosts.review(&node.values()));
+            for (name, certificates) in &presented {
+                refusals.extend(hosts.review(&node.values(), name, certificates));
+            }
             *self.certificates.lock() = Certificates { presented, refusals, hosts };
         }
     }
