@@ -7,7 +7,7 @@
 //! Other logs take no space in advance.
 //!
 //! Crash: the name of a reserved file ends in `.tmp`, so opening the log removes it. The space that a segment does not use
-//! is freed when the segment is closed, also if that happens only after a crash.
+//! is freed when the segment is closed before it is full, also if that happens only after a crash.
 
 use std::path::PathBuf;
 
@@ -132,6 +132,9 @@ mod tests {
         let active = log.active_segment().path();
         assert_eq!((log.segment_count(), reserved.exists()), (2, false));
         assert!(space(&active) >= LEAST_SEGMENT, "{}", space(&active));
+        // The roll has not waited for the disk to free the last bytes of the first segment.
+        let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
+        assert!(!is_ext4 || space(&log.segments[0].path()) >= LEAST_SEGMENT);
 
         // A killed broker leaves the space behind; the next one frees it when it closes the log.
         drop(log);

@@ -46,6 +46,8 @@ pub(crate) const TXN_INDEX: &str = ".txnindex";
 /// How many bytes a walk reads first, and at most, if the segment is not mapped.
 const FIRST_WINDOW: u64 = 16 << 10;
 const LARGEST_WINDOW: u64 = 1 << 20;
+/// A segment is full if less than this part of it is unused.
+const NEGLIGIBLE: u64 = 32;
 
 /// Returns the path of a segment's file.
 pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
@@ -464,10 +466,11 @@ impl Segment {
         }
     }
 
-    /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes and the
-    /// space after the end.
+    /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes. It also frees
+    /// the space after the end, unless the segment is full: that would gain little, and the next append would wait for the disk.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
-        if self.has_space.swap(false, Ordering::AcqRel) {
+        let is_full = self.size() >= self.map_len - self.map_len / NEGLIGIBLE;
+        if self.has_space.swap(false, Ordering::AcqRel) && !is_full {
             self.cut_tail()?;
         }
         self.complete_times()?;

@@ -56,7 +56,7 @@ impl FileSystem for RealFs {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: Writeback::default() }))
+        Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: Writeback::new(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {

@@ -2,6 +2,13 @@
 //!
 //! Linux begins by itself when a tenth of the memory waits to be written, and then writes all of it at once. Meanwhile
 //! appends wait: at 150 MB/s for up to 1.3 s, with small steps for 0.04 s. No cost in throughput was measured.
+//!
+//! Rules
+//!   - The steps stay one step behind the appends. The system locks the pages that it is handing to the disk, for as long as the
+//!     disk is busy, and both the next append and the fetch of a follower need the last pages.
+//!   - The disk's own cache is flushed in small parts too. A virtual disk may cache gigabytes, and serves no other request while
+//!     a sync flushes them: a thread that needs one page of its program waits for a second.
+//!   - Recovery trusts none of this. Only a sync of the file moves the recovery point, and only that sync reports errors.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -12,9 +19,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use strandline_common::os::sync_dir;
+
 /// How much is written at a time.
 const STEP: u64 = 4 << 20;
-const PAGE: u64 = 4096;
+/// After how many bytes the cache of the disk is flushed.
+const FLUSHED_AT_ONCE: u64 = 8 * STEP;
 /// How many steps may wait for the disk. Later ones are left to the system.
 const MAX_WAITING: usize = 128;
 /// After how many further ranges a range is dropped again. On overlayfs only the first attempt makes the system write it.
@@ -28,15 +38,23 @@ pub(super) fn steps_taken() -> u64 {
 }
 
 /// How far a file was handed to the disk.
-#[derive(Debug, Default)]
-pub(super) struct Writeback(AtomicU64);
+#[derive(Debug)]
+pub(super) struct Writeback {
+    handed: AtomicU64,
+    /// The path at which the file was opened.
+    path: PathBuf,
+}
 
 enum Step {
-    Write(Arc<fs::File>, Range<u64>),
+    Write(Arc<fs::File>, PathBuf, Range<u64>),
     Drop(PathBuf, Range<u64>),
 }
 
 impl Writeback {
+    pub(super) fn new(path: &Path) -> Writeback {
+        Writeback { handed: AtomicU64::new(0), path: path.to_owned() }
+    }
+
     /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
     pub(super) fn appended(&self, file: &Arc<fs::File>, end: u64) {
         // Elsewhere a step would only keep the file open.
@@ -44,18 +62,19 @@ impl Writeback {
             && let Some(step) = self.next(end)
         {
             let start = step.start;
-            if queue().is_none_or(|queue| queue.try_send(Step::Write(file.clone(), step)).is_err()) {
-                self.0.store(start, Ordering::Relaxed);
+            let write = Step::Write(file.clone(), self.path.clone(), step);
+            if queue().is_none_or(|queue| queue.try_send(write).is_err()) {
+                self.handed.store(start, Ordering::Relaxed);
             }
         }
     }
 
-    /// Returns the next step of a file that ends at `end`. The last page is left out, because appends still change it.
+    /// Returns the next step of a file that ends at `end`.
     fn next(&self, end: u64) -> Option<Range<u64>> {
-        let start = self.0.load(Ordering::Relaxed);
-        let end = end / PAGE * PAGE;
-        (end >= start + STEP).then(|| {
-            self.0.store(end, Ordering::Relaxed);
+        let start = self.handed.load(Ordering::Relaxed);
+        let end = (end / STEP * STEP).saturating_sub(STEP);
+        (end > start).then(|| {
+            self.handed.store(end, Ordering::Relaxed);
             start..end
         })
     }
@@ -78,10 +97,16 @@ fn queue() -> Option<&'static SyncSender<Step>> {
         let run = move || {
             // The latest ranges that were dropped, the newest first.
             let mut dropped = VecDeque::new();
+            let mut unflushed = 0;
             for step in steps {
                 match step {
-                    Step::Write(file, bytes) => {
+                    Step::Write(file, path, bytes) => {
+                        if unflushed >= FLUSHED_AT_ONCE {
+                            flush_disk_of(&path);
+                            unflushed = 0;
+                        }
                         start_to_write(&file, &bytes);
+                        unflushed += bytes.end - bytes.start;
                         STEPS_TAKEN.fetch_add(1, Ordering::Relaxed);
                     }
                     Step::Drop(path, bytes) => {
@@ -96,6 +121,12 @@ fn queue() -> Option<&'static SyncSender<Step>> {
         std::thread::Builder::new().name("writeback".to_owned()).spawn(run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
+}
+
+/// Flushes the cache of a file's disk by syncing its folder. A sync of the file would take the disk's errors away from the next one.
+fn flush_disk_of(path: &Path) {
+    // The folder may be renamed or deleted. Then the next flush has more to write.
+    let _ = path.parent().map(sync_dir);
 }
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -130,15 +161,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_page_is_in_one_step_once_it_is_full() {
-        let writeback = Writeback::default();
+    fn each_byte_is_in_one_step_once_the_appends_have_left_it_behind() {
+        let writeback = Writeback::new(Path::new("0.log"));
         let mut steps = Vec::new();
-        for n in 1..=1000 {
-            steps.extend(writeback.next(n * 10_000));
+        for end in (1..=1500).map(|n| n * 10_000) {
+            let step = writeback.next(end);
+            assert!(step.as_ref().is_none_or(|step| step.end + STEP <= end), "{step:?} at {end}");
+            steps.extend(step);
         }
-        assert_eq!(steps.len(), 2);
-        assert_eq!((steps[0].start, steps[0].end), (0, steps[1].start));
-        assert!(steps.iter().all(|step| step.end % PAGE == 0 && step.end - step.start < STEP + 10_000 + PAGE));
+        assert_eq!(steps, [0..STEP, STEP..2 * STEP]);
         // After a truncation, the file must grow beyond what was written.
         assert_eq!(writeback.next(5), None);
     }
