@@ -345,7 +345,7 @@ impl ReplicaManager {
     pub fn flush_closed(&self, now: Timestamp) {
         for partition in self.all_open() {
             let Some(job) = partition.with_log(|log| log.flush_closed_job()) else { continue };
-            let ran = job.run();
+            let ran = self.shared_state.stalls.sync(partition.id(), || job.run());
             if let Err(error) = partition.with_log(|log| log.flushed(ran, now)) {
                 tracing::warn!(partition = %partition.id(), %error, "could not sync closed segments");
             }

@@ -1,4 +1,4 @@
-//! Appends that take long: they are counted and logged, and the other threads of the runtime go on meanwhile.
+//! Appends and syncs that take long: they are counted and logged, and the other threads of the runtime go on meanwhile.
 //!
 //! An append writes on a thread of the runtime, because handing it over would cost more than the write. But while that
 //! thread waits for the disk, the idle ones sleep, and none of them watches the sockets and timers. So a watchdog thread
@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::SharedClock;
+use strandline_common::ids::TopicPartition;
 use strandline_log::Log;
 use strandline_metrics::{Metrics, STALL};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -71,6 +72,20 @@ impl Stalls {
             }
             let (ms, waited_for) = ((for_lock + took).as_millis(), cause(for_lock > took, before, marks(log)));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
+        }
+        result
+    }
+
+    /// Runs a sync, and reports it if it took too long. No append waits for it, but each thread that needs the disk may.
+    pub(super) fn sync<T>(&self, partition: &TopicPartition, sync: impl FnOnce() -> T) -> T {
+        let began = self.clock.monotonic();
+        let result = sync();
+        let took = self.clock.monotonic().saturating_sub(began);
+        if took > STALL {
+            if let Some(counters) = self.metrics.counters() {
+                counters.sync_stalls.add(1);
+            }
+            tracing::info!(%partition, ms = took.as_millis(), "a sync of closed segments stalled");
         }
         result
     }
@@ -137,7 +152,6 @@ mod tests {
     use std::sync::mpsc;
 
     use strandline_common::clock::{ManualClock, SystemClock};
-    use strandline_common::ids::TopicPartition;
     use strandline_log::fs::memory::MemoryFs;
     use strandline_log::{Handles, LogConfig, LogOptions};
 
@@ -166,6 +180,16 @@ mod tests {
         for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
             stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
+        }
+    }
+
+    #[test]
+    fn a_sync_counts_if_it_takes_too_long() {
+        let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
+        let stalls = Stalls::new(clock.clone(), metrics.clone());
+        for (took, count) in [(50, 0), (51, 1), (10, 1)] {
+            stalls.sync(&TopicPartition::new("flights", 0), || clock.advance(Duration::from_millis(took)));
+            assert_eq!(metrics.counters().unwrap().sync_stalls.get(), count);
         }
     }
 

@@ -134,6 +134,8 @@ metrics! {
         "How often replicas joined the ISR of a partition that this broker leads.";
     AppendStalls Counter "strandline_append_stalls" []
         "Appends that took more than 50 ms. The log says what each has waited for.";
+    SyncStalls Counter "strandline_sync_stalls" []
+        "Syncs of closed segments that took more than 50 ms. The disk may have served nothing else meanwhile.";
     RequestStalls Counter "strandline_request_stalls" []
         "How often a request kept a thread for more than 50 ms at a time. The log names its API.";
 

@@ -147,6 +147,7 @@ fn add_counters(counters: &Counters, samples: &mut Samples) {
     samples.add(Metric::IsrShrinks, &[], counters.isr_shrinks.get());
     samples.add(Metric::IsrExpands, &[], counters.isr_expands.get());
     samples.add(Metric::AppendStalls, &[], counters.append_stalls.get());
+    samples.add(Metric::SyncStalls, &[], counters.sync_stalls.get());
     samples.add(Metric::RequestStalls, &[], counters.request_stalls.get());
     samples.add(Metric::CleanerRead, &[], counters.cleaner_read.get());
     samples.add(Metric::CleanerWritten, &[], counters.cleaner_written.get());
