@@ -15,6 +15,10 @@ const UNAWAITED: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_millis(3);
 /// but for no longer than this.
 const GATHERING: Duration = Duration::from_millis(25);
+/// After a round with this many bytes, the next one waits until the producers have replaced the requests that it answered,
+const FULL: u64 = 512 << 10;
+/// but for no longer than this. Otherwise the five requests that a producer has in flight would stay split over two rounds.
+const REFILLING: Duration = Duration::from_millis(60);
 
 /// What the next round will store.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,6 +28,10 @@ pub(crate) struct Pending {
     pub(crate) bytes: u64,
     /// Since when a request waits for the round, or it is large.
     needed: Option<Duration>,
+    /// The round waits for this many bytes,
+    expected_bytes: u64,
+    /// until this time at the latest.
+    expected_until: Duration,
 }
 
 impl Pending {
@@ -34,13 +42,24 @@ impl Pending {
     /// Records a change that adds this many bytes. Returns whether the round may be due earlier.
     pub(crate) fn change(&mut self, bytes: u64, now: Duration) -> bool {
         let is_first = self.changed.is_none();
-        let becomes_large = self.bytes < LARGE && self.bytes + bytes >= LARGE;
+        let reaches = |limit| self.bytes < limit && self.bytes + bytes >= limit;
+        let becomes_large = reaches(LARGE);
+        let is_refilled = reaches(self.expected_bytes);
         self.changed = Some((self.changed.map_or(now, |(first, _)| first), now));
         self.bytes += bytes;
         if becomes_large {
             self.need(now);
         }
-        is_first || becomes_large
+        is_first || becomes_large || is_refilled
+    }
+
+    /// Records that the round before this one was confirmed, with this many bytes.
+    pub(crate) fn follow(&mut self, confirmed_bytes: u64, now: Duration) {
+        if confirmed_bytes >= FULL {
+            // The new requests may be a little smaller than the answered ones.
+            self.expected_bytes = self.bytes + confirmed_bytes / 8 * 7;
+            self.expected_until = now + REFILLING;
+        }
     }
 
     /// Records that a request waits. Returns whether the round may be due earlier.
@@ -67,7 +86,10 @@ impl Pace {
     /// Returns when the next round is due; `None` if there is no reason for one. A round without changes sends no request.
     pub(crate) fn due(&self, pending: &Pending) -> Option<Duration> {
         let Some((first, last)) = pending.changed else { return pending.needed };
-        let gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
+        let mut gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
+        if pending.bytes < pending.expected_bytes {
+            gathered = gathered.max(pending.expected_until);
+        }
         let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(SAVED - 1));
         Some(if pending.bytes >= LARGE { gathered } else { gathered.max(allowed) })
     }
@@ -129,6 +151,26 @@ mod tests {
             pending.change(1, Duration::from_secs(second));
         }
         assert_eq!(pace.due(&pending), Some(UNAWAITED));
+    }
+
+    #[test]
+    fn a_round_waits_briefly_for_the_requests_that_replace_those_of_a_full_round() {
+        let (pace, end) = (Pace::new(INTERVAL), Duration::from_secs(1));
+        let waiting = |confirmed_bytes| {
+            let mut pending = Pending::default();
+            pending.change(1_000_000, Duration::ZERO);
+            pending.need(Duration::ZERO);
+            pending.follow(confirmed_bytes, end);
+            pending
+        };
+        assert_eq!(pace.due(&waiting(FULL - 1)), Some(QUIET));
+        let mut pending = waiting(4_000_000);
+        for _ in 0..3 {
+            pending.change(1_000_000, end);
+            assert_eq!(pace.due(&pending), Some(end + REFILLING));
+        }
+        assert!(pending.change(1_000_000, end));
+        assert!(pace.due(&pending) <= Some(end));
     }
 
     #[test]

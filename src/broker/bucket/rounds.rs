@@ -73,7 +73,11 @@ impl Shared {
             for (file, inode) in files.iter().zip(inodes.values()) {
                 inode.stored_len.store(file.len, Relaxed);
             }
-            self.files.lock().bytes_in_round = 0;
+            {
+                let mut files = self.files.lock();
+                let confirmed_bytes = std::mem::take(&mut files.bytes_in_round);
+                files.pending.follow(confirmed_bytes, self.clock.monotonic());
+            }
             drop(running);
             self.progress.send_modify(|progress| progress.confirmed = number);
             if is_last {

@@ -218,20 +218,9 @@ def test_a_table_larger_than_the_buffer_is_waited_for(cluster: sl.Cluster, topic
     assert topic.record_count == 20_000
 
 
-@pytest.mark.parametrize(
-    ("of_topic", "of_producer", "may_describe", "largest", "joined"),
-    [
-        ({}, {}, True, 256 << 10, 1_000_000),
-        ({"max_message_bytes": 200_000}, {"acks": 1}, True, 50_000, 200_000),
-        ({"max_message_bytes": 20_000}, {"acks": 1}, True, 16_384, 20_000),
-        ({}, {"batch_size": 16_384}, True, 16_384, 16_384),
-        ({}, {}, False, 16_384, 16_384),
-    ],
-)
-def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
-    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int, joined: int
-) -> None:
-    values = [f"{number:01000}" for number in range(8_000)]
+def largest_batch(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_describe: bool = True) -> int:
+    """Send a large table, and return the bytes of the values in its largest batch."""
+    values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster() as cluster:
         topic, broker = cluster.create_topic("large", num_partitions=1, **of_topic), cluster.brokers[0]
         if not may_describe:
@@ -239,11 +228,34 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
         broker.record_requests()
         with cluster.producer(buffer_memory=2 << 20, linger_ms=10_000, **of_producer) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
-        assert topic.to_pyarrow(value_format="text")["value"].to_pylist() == values
+            # With `acks` 0 there is no answer to wait for.
+            with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
+                assert [message.value for message in itertools.islice(consumer, len(values))] == values
         batches = [request for request in broker.requests() if request.api == "Produce"]
     assert not any(batch.error for batch in batches)
-    # If the broker's answers take 20 ms, waiting batches are joined, within the limit of the topic.
-    assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= joined
+    return 1000 * max(batch.records or 0 for batch in batches)
+
+
+@pytest.mark.parametrize(
+    ("of_topic", "of_producer", "may_describe", "largest"),
+    [
+        # Batches that wait for a slow answer are joined, so the cases in which they may grow have no answers.
+        ({}, {"acks": 0}, True, 250_000),
+        ({"max_message_bytes": 200_000}, {"acks": 0}, True, 50_000),
+        ({"max_message_bytes": 20_000}, {"acks": 0}, True, 16_384),
+        ({}, {"batch_size": 16_384}, True, 16_384),
+        ({}, {}, False, 16_384),
+    ],
+)
+def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
+    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
+) -> None:
+    assert 0.9 * largest < largest_batch(of_topic, of_producer, may_describe=may_describe) <= largest
+
+
+@pytest.mark.parametrize(("limit", "least"), [(1_000_000, 225_000), (200_000, 45_000), (20_000, 14_000)])
+def test_acknowledged_batches_of_a_large_table_grow_within_the_limit_of_the_topic(limit: int, least: int) -> None:
+    assert least < largest_batch({"max_message_bytes": limit}, {"acks": 1}) <= limit
 
 
 @pytest.mark.parametrize("acks", ["all", 0])

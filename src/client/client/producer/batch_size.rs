@@ -22,8 +22,8 @@ use super::Producer;
 
 /// The number of batches after which a table is large.
 const MANY_BATCHES: usize = 64;
-/// Larger batches gain little.
-const LARGEST: usize = 256 << 10;
+/// Larger batches gain little, and four of these fill a joined batch.
+const LARGEST: usize = LARGEST_JOINED / 4;
 /// The largest joined batch, which leaves room for its request within Kafka's default limits.
 const LARGEST_JOINED: usize = 1_000_000;
 /// The configs of a topic that limit a batch.
