@@ -44,7 +44,8 @@ impl Notes {
     }
 }
 
-/// The cells of a column.
+/// The cells of a column. The plain tag is cheaper to test, for each cell, than one that is hidden in a vector.
+#[repr(u8)]
 enum Cells {
     Nothing,
     Booleans(BooleanBufferBuilder),

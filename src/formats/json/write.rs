@@ -124,7 +124,7 @@ fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
         return false;
     }
     // Each step halves all groups of digits at once, until each byte has one digit: the first one in the lowest.
-    let fours = (size / 10_000) | ((size % 10_000) << 32);
+    let fours = if size < 10_000 { size << 32 } else { (size / 10_000) | ((size % 10_000) << 32) };
     let hundreds = ((fours * 10_486) >> 20) & 0x0000_007F_0000_007F;
     let pairs = hundreds | ((fours - hundreds * 100) << 16);
     let tens = ((pairs * 103) >> 10) & 0x000F_000F_000F_000F;
