@@ -45,8 +45,12 @@ class StoreProxy(ThreadingHTTPServer):
         #: How many requests had each fault, and how many were sent with an expired key.
         self.faults: Counter[Fault] = Counter()
         self.with_expired_key = 0
-        #: The bytes in the bodies of all requests.
+        #: The bytes in the bodies of all requests, and in the largest one.
         self.uploaded = 0
+        self.largest = 0
+        #: The bytes a second that all bodies share, one after another; `None` without a limit.
+        self.uplink: float | None = None
+        self.link = threading.Lock()
         self.recovered = threading.Event()
 
     def fail(self, fault: Fault) -> None:
@@ -72,6 +76,10 @@ class _Handler(BaseHTTPRequestHandler):
         proxy, recovered = self.server, self.server.recovered
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         proxy.uploaded += len(body)
+        proxy.largest = max(proxy.largest, len(body))
+        if body and proxy.uplink:
+            with proxy.link:
+                recovered.wait(len(body) / proxy.uplink)
         key = re.search(r"(?:Credential=|Bearer )([^/]+)", self.headers.get("Authorization", ""))
         if key and key[1] in proxy.expired:
             proxy.with_expired_key += 1

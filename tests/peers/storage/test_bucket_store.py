@@ -1,12 +1,15 @@
 """A data dir in SeaweedFS, behind a proxy that fails on purpose."""
 
+import contextlib
 import itertools
+import os
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -16,6 +19,8 @@ from support.seaweed import FIRST_KEY, SECOND_KEY, Seaweed, as_config
 from support.soak import TIMES
 from support.store_proxy import Fault, StoreProxy, store_proxy
 from support.waiting import until
+
+MIB = 1 << 20
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -109,3 +114,72 @@ def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed
     proxy.expired.add(FIRST_KEY)
     with sl.Cluster(url, object_store_options=keys(s3, proxy, SECOND_KEY)) as cluster:
         assert cluster.producer().send("orders", "tea").result().offset == 0
+
+
+@pytest.mark.soak
+def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
+    values = [os.urandom(10_000) for _ in range(800 * TIMES)]
+    with sl.Cluster(url, object_store_options=keys(s3, proxy)) as cluster:
+        cluster.create_topic("rows", num_partitions=4)
+        proxy.uplink = 1e6
+        assert not cluster.producer().send_table("rows", pa.table({"value": values}), value="value").failed
+        assert proxy.uploaded < 1.1 * 10_000 * len(values)
+        proxy.uplink = None
+    stored = sl.open_log(url, **s3.options()).topic("rows").to_pyarrow()["value"]
+    assert sorted(stored.to_pylist()) == sorted(values)
+
+
+def bytes_in(folder: Path) -> int:
+    """Return the size of the files in a folder, of which some may be removed meanwhile."""
+    size = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                size += Path(parent, name).stat().st_size
+    return size
+
+
+def own_memory(pid: int | None) -> int:
+    """Return the resident bytes of a process, without the pages of files."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return 1024 * int(status.partition("RssAnon:")[2].split()[0])
+
+
+@pytest.mark.long
+def test_a_gigabyte_is_compacted_beside_a_producer_and_scanned_with_a_small_cache(
+    s3: Seaweed, proxy: StoreProxy, url: str, tmp_path: Path
+) -> None:
+    cache = tmp_path / "cache"
+    config: dict[str, Any] = {
+        "bucket_cache_dir": str(cache),
+        "bucket_cache_bytes": 64 * MIB,
+        "log_cleaner_backoff_ms": 100,
+    }
+    values = [os.urandom(10_000) for _ in range(1_000)]
+    with sl.Cluster(url, isolation="process", object_store_options=keys(s3, proxy), **config) as cluster:
+        topic = cluster.create_topic("rows", num_partitions=1)
+        producer = cluster.producer()
+
+        def check_bounds() -> None:
+            assert own_memory(cluster.brokers[0].pid) < 512 * MIB
+            assert bytes_in(cache) < 256 * MIB
+
+        for step in range(100):
+            # The last tenth of the steps replaces the keys of the first tenth.
+            names = [f"{step % 90}-{number}" for number in range(len(values))]
+            assert not producer.send_table("rows", pa.table({"k": names, "v": values}), key="k", value="v").failed
+            check_bounds()
+        cluster.admin().alter_configs(topic="rows", set={"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
+
+        def is_compacted() -> bool:
+            producer.send("beside", b"x").result(30)
+            check_bounds()
+            return topic.scan(columns=["offset"], limit=1).to_pyarrow()["offset"][0].as_py() > 0
+
+        until("the first segment is compacted", is_compacted, 600)
+        rows = 0
+        for batch in topic.scan().to_batches():
+            rows += batch.num_rows
+            check_bounds()
+        assert 90_000 <= rows < 100_000
+    assert proxy.largest <= 8 * MIB
