@@ -137,11 +137,14 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
 	$(BIN)/ruff format $(EXAMPLES)
 
-# The wheel that users get replaces the one of the tests, until they run again.
-bench: peers $(MIRROR_MAKER) ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
-	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q .
-	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,for name in costs floor frames to_json questions views exports forks mirror bucket tiered iceberg; do $(BIN)/python tests/bench/$$name.py --write; done; $(BIN)/python tests/bench/pipelines.py)
+# The wheel that users get replaces the one of the tests, until they run again. QUIX and PATHWAY are the interpreters of
+# environments with these peers, whose rows are left out otherwise.
+BENCH ?= broker tail floor clients frames questions pipelines views exports postgres mirror bucket
+bench: peers $(MIRROR_MAKER) ## write the tables of docs/benchmarks.md, in about an hour; BENCH=frames selects one
+	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
+	for name in $(BENCH); do \
+	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \
+	  $(BIN)/python tests/bench/$$name.py --write $$peer; done
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)

@@ -1,6 +1,6 @@
 """Measures a data dir in an object store: how long writes and starts take, its rates, and what its requests cost.
 
-    python tests/bench/bucket.py [--mb 500] [--write]
+    python tests/bench/bucket.py [--mb 500] [--gb 10] [--only-large] [--write]
 
 The store is SeaweedFS on this machine (`make engines` installs it), behind a proxy that adds the delays of S3.
 """
@@ -40,6 +40,7 @@ class Site:
 
     def __init__(self, s3: Seaweed, proxy: StoreProxy) -> None:
         self.proxy = proxy
+        self.direct_options = s3.options()
         self.options = {**s3.options(), "aws_endpoint": proxy.url}
         self.requests: Counter[str] = Counter()
         proxy.choose = self.delay
@@ -51,9 +52,10 @@ class Site:
         time.sleep(DELAYS[kind])
         return Fault.NONE
 
-    def start(self, name: str) -> sl.Cluster:
+    def start(self, name: str, *, has_delays: bool = True) -> sl.Cluster:
         """Start a broker in a process of its own."""
-        return sl.Cluster(f"s3://bucket/{name}", isolation="process", object_store_options=as_config(self.options))
+        options = as_config(self.options if has_delays else self.direct_options)
+        return sl.Cluster(f"s3://bucket/{name}", isolation="process", object_store_options=options)
 
     def monthly(self, step: Callable[[], object], seconds: float) -> float:
         """Repeat a step, and return the dollars that its requests cost in a month."""
@@ -115,8 +117,8 @@ def small_writes(site: Site) -> Figures:
             "`send().result()` alone, ms": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
             "a commit alone, ms": 1000 * median(commit, 20),
             "a transaction with offsets alone, s": median(transact, 5),
-            "a month of an idle broker, $": site.monthly(partial(time.sleep, 40), 1),
-            "a month with a commit every 5 s, $": site.monthly(commit_and_pause, 40),
+            "a month of an idle broker, $": site.monthly(partial(time.sleep, 20), 1),
+            "a month with a commit every 5 s, $": site.monthly(commit_and_pause, 20),
         }
         # This uses up the saved rounds.
         site.monthly(partial(send, 10), 40)
@@ -129,44 +131,61 @@ def small_writes(site: Site) -> Figures:
     return figures
 
 
+def random_rows(megabytes: int) -> pa.Table:
+    return pa.table({"value": [os.urandom(1000) for _ in range(megabytes * 1000)]})
+
+
 def large_writes(site: Site, megabytes: int) -> Figures:
-    """Measure a table, a start after a kill, and a scan on a new machine."""
-    name = f"large-{megabytes}"
-    rows = pa.table({"value": [os.urandom(1000) for _ in range(megabytes * 1000)]})
-    with site.start(name) as cluster:
+    """Measure a table, and a scan of it on a new machine."""
+    rows = random_rows(megabytes)
+    with site.start("large") as cluster:
         cluster.create_topic("rows")
         before = site.proxy.uploaded
         sending = timed(lambda: cluster.producer().send_table("rows", rows, value="value"))
         uploaded = site.proxy.uploaded - before
+    scanning = timed(lambda: sl.open_log("s3://bucket/large", **site.options).topic("rows").scan().to_pyarrow())
+    return {
+        f"`send_table` of {megabytes:,} MB into one partition, MB/s": megabytes / sending,
+        "bytes uploaded for each byte of its values": uploaded / (megabytes * 1e6),
+        "a scan of it on a new machine, MB/s": megabytes / scanning,
+    }
+
+
+def start_after_kill(site: Site, megabytes: int) -> Figures:
+    """Fill ten partitions without the delays, kill the broker, and measure the next start."""
+    name = f"killed-{megabytes}"
+    rows = random_rows(min(megabytes, 100))
+    with site.start(name, has_delays=False) as cluster:
+        cluster.create_topic("rows", num_partitions=10)
+        with cluster.producer(batch_size=1_000_000, max_request_size=8 << 20, buffer_memory=128 << 20) as producer:
+            for _ in range(megabytes * 1000 // len(rows)):
+                assert not producer.send_table("rows", rows, value="value").failed
         cluster.brokers[0].kill()
     began = time.perf_counter()
     with site.start(name) as cluster:
         cluster.producer().send("rows", b"x").result()
-        figures = {
-            f"a start after `kill -9` with {megabytes:,} MB, until an acknowledgement, s": time.perf_counter() - began
-        }
-    if megabytes >= 100:
-        scanning = timed(lambda: sl.open_log(f"s3://bucket/{name}", **site.options).topic("rows").scan().to_pyarrow())
-        figures[f"`send_table` of {megabytes:,} MB into one partition, MB/s"] = megabytes / sending
-        figures["bytes uploaded for each byte of its values"] = uploaded / (megabytes * 1e6)
-        figures["a scan of it on a new machine, MB/s"] = megabytes / scanning
-    return figures
+        seconds = time.perf_counter() - began
+    return {f"a start after `kill -9` with {megabytes:,} MB, until an acknowledgement, s": seconds}
 
 
-def main(megabytes: int, write: bool) -> None:
+def main(megabytes: int, gigabytes: int, only_large: bool, write: bool) -> None:
     """Print the table."""
     with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
         s3.await_conditional_writes()
         site = Site(s3, proxy)
-        figures = small_writes(site)
+        figures = {} if only_large else small_writes(site)
+        figures |= large_writes(site, megabytes)
         print(figures, file=sys.stderr)
-        figures |= large_writes(site, 10) | large_writes(site, megabytes)
+        figures |= start_after_kill(site, 10)
+        figures |= start_after_kill(site, 1000 * gigabytes)
     publish("bucket", table(["", "one run"], ([label, shown(value)] for label, value in figures.items())), write=write)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mb", type=int, default=500)
+    parser.add_argument("--mb", type=int, default=500, help="the size of the table")
+    parser.add_argument("--gb", type=int, default=10, help="the size of the large data dir")
+    parser.add_argument("--only-large", action="store_true", help="leave out the small writes and their costs")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     given = parser.parse_args()
-    main(given.mb, given.write)
+    main(given.mb, given.gb, given.only_large, given.write)

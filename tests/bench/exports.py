@@ -18,7 +18,6 @@ from postgres import FEW, cost, fill
 JOBS = {
     "scan": "`scan().write_parquet()`",
     "parquet": "export to Parquet",
-    "folders": "export to Parquet, 1,000 folders",
     "delta": "export to Delta",
     "quix": "Quix Streams, Parquet",
 }
@@ -37,7 +36,7 @@ def ours(job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
         assert scan.write_parquet(Path(folder) / "rows.parquet") == count
         return
     options: dict[str, Any] = {"format": "delta" if job == "delta" else "parquet", "schema": schema}
-    export = client.export(name, f"rows-{count}", folder, partition_by="name" if job == "folders" else None, **options)
+    export = client.export(name, f"rows-{count}", folder, **options)
     assert export.run(until="latest").written == count
 
 
@@ -86,8 +85,8 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
             run("fill", rows)
         for job, title in JOBS.items():
             if job != "quix" or peer:
-                # The first run of a program compiles its modules. Its folders are a part of the work.
-                start = min(run("parquet" if job == "folders" else job, FEW)[0] for _ in range(2))
+                # The first run of a program compiles its modules.
+                start = min(run(job, FEW)[0] for _ in range(2))
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
                 larger = [] if job == "quix" else [run(job, 10 * count)[1]]
                 lines.append(
@@ -100,7 +99,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rows", type=int, default=2_000_000)
+    parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--quix")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")

@@ -1,6 +1,7 @@
 // What replication costs on Linux and x86-64 when nothing but the bytes is handled. floor.py compiles and runs it.
-// floor FOLDER FOLLOWERS BATCH_BYTES GB HOW, where HOW says what the leader sends from: map, buffer or file (sendfile).
-// Each node receives a batch, checks its CRC, appends it, and drops pages 64 MiB behind. Five batches are in flight.
+// floor FOLDER FOLLOWERS BATCH_BYTES GB LEADER_MIB FOLLOWER_MIB
+// Each node receives a batch, checks its CRC, appends it, and keeps so many MiB of pages. Five batches are in flight.
+// The leader sends from a map of its file, as a broker does: sendfile saves nothing.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
@@ -11,12 +12,11 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
-#include <sys/sendfile.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { STEP = 8 << 20, BEHIND = 64 << 20, FLYING = 5 };
+enum { STEP = 8 << 20, FLYING = 5 };
 static long batch, batches;
 static char *folder, *buffer;
 static volatile unsigned long sum;
@@ -36,7 +36,7 @@ static void connected(int ends[2]) {
     for (int i = 0; i < 2; i++) setsockopt(ends[i], IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
 }
 
-static void append(int file, long at) {
+static void append(int file, long at, long kept) {
     unsigned long a = 0, b = 0, c = 0, *words = (void *)buffer, third = batch / 24;
     for (long i = 0; i < third; i++) a = _mm_crc32_u64(a, words[i]), b = _mm_crc32_u64(b, words[third + i]), c = _mm_crc32_u64(c, words[2 * third + i]);
     sum = a ^ b ^ c;
@@ -44,24 +44,21 @@ static void append(int file, long at) {
     long end = (at + batch) / STEP * STEP;
     if (end <= at) return;
     sync_file_range(file, end - STEP, STEP, SYNC_FILE_RANGE_WRITE);
-    if (end <= BEHIND) return;
-    sync_file_range(file, end - BEHIND - STEP, STEP, SYNC_FILE_RANGE_WAIT_BEFORE);
-    posix_fadvise(file, end - BEHIND - STEP, STEP, POSIX_FADV_DONTNEED);
+    if (end <= kept) return;
+    sync_file_range(file, end - kept - STEP, STEP, SYNC_FILE_RANGE_WAIT_BEFORE);
+    posix_fadvise(file, end - kept - STEP, STEP, POSIX_FADV_DONTNEED);
 }
 
-static void node(int from, int *to, int followers, char how) {
+static void node(int from, int *to, int followers, long kept) {
     char ack[8], *map;
     int file = open(folder, O_TMPFILE | O_RDWR, 0600);
     check(file >= 0 && (map = mmap(0, batch * batches, PROT_READ, MAP_SHARED, file, 0)) != MAP_FAILED, "open");
     for (long n = 0; n < batches; n++) {
         long at = n * batch;
         get(from, buffer, batch);
-        append(file, at);
-        for (int f = 0; f < followers; f++) {
-            if (how != 'f') put(to[f], how == 'm' ? map + at : buffer, batch);
-            else for (off_t next = at; next < at + batch;) check(sendfile(to[f], file, &next, at + batch - next) > 0, "sendfile");
-        }
-        if (how == 'm' && at / STEP != (at + batch) / STEP) madvise(map + at / STEP * STEP, STEP, MADV_DONTNEED);
+        append(file, at, kept);
+        for (int f = 0; f < followers; f++) put(to[f], map + at, batch);
+        if (followers && at / STEP != (at + batch) / STEP) madvise(map + at / STEP * STEP, STEP, MADV_DONTNEED);
         for (int f = 0; f < followers; f++) get(to[f], ack, 8);
         put(from, ack, 8);
     }
@@ -69,13 +66,13 @@ static void node(int from, int *to, int followers, char how) {
 }
 
 int main(int count, char **args) {
-    if (count != 6) return fputs("usage: floor FOLDER FOLLOWERS BATCH_BYTES GB map|buffer|file\n", stderr), 2;
+    if (count != 7) return fputs("usage: floor FOLDER FOLLOWERS BATCH_BYTES GB LEADER_MIB FOLLOWER_MIB\n", stderr), 2;
     int followers = atoi(args[2]), to[8], ends[2], nodes[9];
     folder = args[1], batch = atol(args[3]), batches = atof(args[4]) * 1e9 / batch;
     memset(buffer = aligned_alloc(4096, (batch + 4095) / 4096 * 4096), 7, batch);
-    for (int f = 0; f < followers; f++) { connected(ends); to[f] = ends[0]; if (!(nodes[f + 1] = fork())) node(ends[1], 0, 0, 0); }
+    for (int f = 0; f < followers; f++) { connected(ends); to[f] = ends[0]; if (!(nodes[f + 1] = fork())) node(ends[1], 0, 0, atol(args[6]) << 20); }
     connected(ends);
-    if (!(nodes[0] = fork())) node(ends[1], to, followers, args[5][0]);
+    if (!(nodes[0] = fork())) node(ends[1], to, followers, atol(args[5]) << 20);
     char ack[8];
     double start = now(), gb = batch * batches / 1e9, all = 0;
     for (long n = 0; n < batches + FLYING; n++) { if (n >= FLYING) get(ends[0], ack, 8); if (n < batches) put(ends[0], buffer, batch); }

@@ -25,7 +25,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from groups import Member
+from member import Member
 
 import strandline as sl
 from support import wire
@@ -46,7 +46,13 @@ ORDER = {
 
 def child(bootstrap: str) -> None:
     """Do what each line of the standard input names, and then let callgrind write its count."""
-    with sl.Cluster() as cluster, sl.connect(bootstrap) as client, client.producer() as producer, ExitStack() as later:
+    with (
+        sl.Cluster() as cluster,
+        sl.connect(bootstrap) as client,
+        # Without a size, batches would be joined whenever callgrind makes an answer slow.
+        client.producer(batch_size=16_384) as producer,
+        ExitStack() as later,
+    ):
 
         def send(topic: str, value: object) -> None:
             for _ in range(RECORDS):

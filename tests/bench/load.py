@@ -2,18 +2,14 @@
 
 load.py produce BOOTSTRAP TOPIC COUNT SIZE BATCH_BYTES
 load.py flood BOOTSTRAP TOPIC SIZE BATCH_BYTES [MB_PER_SECOND], until its stdin ends
-load.py spread BOOTSTRAP PREFIX TOPICS COUNT SIZE
 load.py consume BOOTSTRAP TOPIC COUNT
 load.py transact BOOTSTRAP TOPIC COUNT RECORDS
 load.py tick BOOTSTRAP TOPIC SECONDS RATE
 load.py listen BOOTSTRAP TOPIC COUNT
 load.py steady BOOTSTRAP TOPIC SECONDS RATE SIZE
-
-`LOAD_CONFIG` in the environment has more client configs, as JSON.
 """
 
 import json
-import os
 import select
 import struct
 import sys
@@ -22,7 +18,7 @@ from collections.abc import Callable, Iterator
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, Message, Producer, TopicPartition
 
-BASE = {"log_level": 0, **json.loads(os.environ.get("LOAD_CONFIG", "{}"))}
+BASE = {"log_level": 0}
 
 
 def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[int], bool]) -> dict[str, float]:
@@ -87,34 +83,6 @@ def flood(bootstrap: str, topic: str, size: int, batch: int, most: int | None = 
         return not select.select([sys.stdin], [], [], 0)[0]
 
     return sent(bootstrap, topic, size, batch, goes_on)
-
-
-def spread(bootstrap: str, prefix: str, topics: int, count: int, size: int) -> dict[str, float]:
-    """Produce `count` records to the topics PREFIX-0, PREFIX-1 and so on in turn."""
-    failed = [0]
-
-    def on_delivery(error: object, _message: object) -> None:
-        failed[0] += error is not None
-
-    batches = {"batch.size": 131072, "linger.ms": 1, "queue.buffering.max.kbytes": 512 << 10}
-    reports = {"acks": "all", "enable.idempotence": False, "delivery.report.only.error": True}
-    producer = Producer({**BASE, **batches, **reports, "bootstrap.servers": bootstrap})
-    producer.list_topics(timeout=10)
-    names = [f"{prefix}-{number}" for number in range(topics)]
-    value = bytes(size)
-    start = time.monotonic()
-    for n in range(count):
-        while True:
-            try:
-                producer.produce(names[n % topics], value, partition=0, on_delivery=on_delivery)
-                break
-            except BufferError:
-                producer.poll(0.01)
-    left = producer.flush(600)
-    if left or failed[0]:
-        raise SystemExit(f"{left} records were not delivered, {failed[0]} failed")
-    seconds = time.monotonic() - start
-    return {"seconds": seconds, "per_second": count / seconds}
 
 
 def messages(bootstrap: str, topic: str, offset: int, **settings: object) -> Iterator[list[object]]:
@@ -232,7 +200,7 @@ def listen(bootstrap: str, topic: str, count: int) -> dict[str, float]:
             raise SystemExit(f"only {len(ages)} of {count} records came: {message and message.error()}")
         ages.append((now - struct.unpack_from("<q", message.value())[0]) / 1e6)
     warm = sorted(ages[len(ages) // 5 :])
-    return {"p50_ms": warm[len(warm) // 2], "p99_ms": warm[len(warm) * 99 // 100], "max_ms": warm[-1]}
+    return {"p50": warm[len(warm) // 2], "p99": warm[len(warm) * 99 // 100]}
 
 
 if __name__ == "__main__":
@@ -240,7 +208,6 @@ if __name__ == "__main__":
     calls = {
         "produce": produce,
         "flood": flood,
-        "spread": spread,
         "consume": consume,
         "transact": transact,
         "tick": tick,

@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from measures import LOAD, RECORD, load
 from process import cpu_seconds, resident_mib
-from report import RUNS, Figures, cell, collected, publish, table
+from report import Figures, cell, collected, publish, table
 
 import strandline as sl
 from support.brokers import SERVER_JVM, Broker, start_kafka, start_strandline, strandline_binary
@@ -84,7 +84,7 @@ def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Fig
                 until("it copies", lambda: all(has(topic, 1) for topic in TOPICS), 600)
                 figures = {"memory": resident_mib(process.pid)}
                 before = cpu_seconds(process.pid)
-                load("produce", source, "backlog", megabytes * 1_000, RECORD, 128 << 10)
+                load("produce", source.bootstrap, "backlog", megabytes * 1_000, RECORD, 128 << 10)
                 until("it has the backlog", lambda: has("backlog", megabytes * 1_000), 600)
                 figures["cpu"] = (cpu_seconds(process.pid) - before) / (megabytes * RECORD / 1e6)
                 figures["lag"] = lag_ms(source, target)
@@ -112,12 +112,12 @@ def once(copier: Copier, megabytes: int) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--write", action="store_true")
-    parser.add_argument("--runs", type=int, default=RUNS)
-    parser.add_argument("--megabytes", type=int, default=1_000)
+    parser.add_argument("--runs", type=int, default=1)
+    parser.add_argument("--megabytes", type=int, default=500)
     options = parser.parse_args()
     found = [collected(once(copier, options.megabytes) for _ in range(options.runs)) for copier in (theirs, ours)]
     rows = ([label, *(cell(runs[name]) for runs in found)] for name, label in ROWS.items())
-    publish("mirror", table(["median (range)", "MirrorMaker 2", "strandline mirror"], rows), write=options.write)
+    publish("mirror", table(["", "MirrorMaker 2", "`strandline mirror`"], rows), write=options.write)
 
 
 if __name__ == "__main__":

@@ -2,12 +2,12 @@
 
 pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--only-pace] [--only JOB] [--runs COUNT] [--write]
 
-PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the runs with ten times the
-events, and the latency. `--only-pace` measures only the latency, and the CPU time of a pipeline that follows its input.
+PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the latency. `--only-pace`
+measures only the latency, and the CPU time of a pipeline that follows its input.
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
-runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets the
-same events. The job `totals` keeps a running total in a state, and its events have a key for every two events.
+runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets a
+tenth as many events. The job `totals` keeps a running total in a state, and has a key for every two events.
 """
 
 import argparse
@@ -17,9 +17,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from typing import Any
 
-from report import RUNS, cell, collected, of_figures, publish, table, times
+from report import RUNS, Figures, cell, collected, of_figures, publish, table, times
 
 JOBS = {
     "filter": "SELECT id, ts, user, amount * 2 AS doubled FROM events WHERE kind = 'view'",
@@ -157,9 +158,10 @@ def shares() -> dict[str, float]:
     return found
 
 
-def pace(runs: int) -> str:
-    """Return the table of a pipeline that follows its input."""
-    return of_figures("without a window", collected(latencies() | shares() for _ in range(runs)))
+def pace(runs: int, more: Sequence[Figures] = ()) -> str:
+    """Return the table of a pipeline that follows its input, with more figures."""
+    own = [latencies() for _ in range(runs)]
+    return of_figures("without a window", collected([*own, shares(), *more]))
 
 
 def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[str], runs: int) -> None:
@@ -172,7 +174,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)
-        for events in {FEW, count} if only_cpu else {FEW, count, 10 * count}:
+        for events in {FEW, count // 10, count}:
             for kind in {job if job == "totals" else "events" for job in jobs}:
                 cost(sys.executable, "fill", bootstrap, kind, f"{kind}-{events}", events)
 
@@ -186,17 +188,17 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
         rows = []
         for job in jobs:
             cpu, memory = zip(*(per_million(sys.executable, "ours", job, count) for _ in range(runs)), strict=True)
-            theirs = [per_million(peer, "quix", job, count)[0] for _ in range(runs) if peer]
-            larger = [run(sys.executable, "ours", job, 10 * count)[1] for _ in range(runs) if not only_cpu]
-            rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory), cell(larger)])
+            theirs = [per_million(peer, "quix", job, count // 10)[0]] if peer else []
+            rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory)])
+        starts = [run(sys.executable, "ours", jobs[0], FEW) for _ in range(runs)]
     heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better", "memory, MB"]
-    delays = "" if only_cpu else pace(runs)
-    publish("pipelines", table([*heads, "with ten times the events"], rows), delays, write=write)
+    small = [{f"a process for {FEW:,} events, CPU s": cpu, "the same, memory, MB": memory} for cpu, memory in starts]
+    publish("pipelines", table(heads, rows), "" if only_cpu else pace(runs, small), write=write)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--events", type=int, default=1_000_000)
+    parser.add_argument("--events", type=int, default=2_000_000)
     parser.add_argument("--quix")
     parser.add_argument("--only-cpu", action="store_true")
     parser.add_argument("--only-pace", action="store_true")

@@ -1,10 +1,8 @@
-"""What a sink and a capture cost, beside the sinks of Quix Streams and dlt. Prints a table.
+"""What a sink and a capture cost, beside the sink of Quix Streams. Prints a table.
 
-postgres.py [--rows COUNT] [--runs COUNT] [--peers PYTHON] [--only JOB ...] [--only-cpu] [--write]
+postgres.py [--rows COUNT] [--runs COUNT] [--quix PYTHON] [--only JOB ...] [--write]
 
-PYTHON is the interpreter of an environment with `quixstreams[postgresql]`, `dlt[postgres]`, pyarrow and this package.
-`--only-cpu` leaves out the runs with ten times the rows. The changes of a capture are one transaction, so with 500,000
-rows the larger run has a transaction of five million.
+PYTHON is the interpreter of an environment with `quixstreams[postgresql]`. A capture's changes are one transaction.
 
 Rows have six columns. Each job runs in a process of its own, and the CPU time of a run with 1,000 rows is subtracted.
 """
@@ -21,17 +19,11 @@ FEW = 1_000
 COLUMNS = "id bigint, at timestamptz, name text, kind text, amount double precision, n integer"
 VALUES = "i, to_timestamp(1700000000 + i), 'u' || i % 1000, 'view', i % 10000 / 100.0, i % 7"
 JOBS = {
-    "sink": "sink, new rows",
-    "quix": "Quix Streams, new rows",
-    "dlt": "dlt on a scan, new rows",
-    "upsert": "sink with `key`",
+    "sink": "sink",
+    "quix": "the sink of Quix Streams",
     "read": "capture, first read",
-    "same": "capture, read after a rewrite that changes no row",
-    "migrated": "capture, read after a new column with a default",
     "changes": "capture, one transaction of inserts",
 }
-# What happens to a table that a capture has read.
-MIGRATIONS = {"same": "ALTER n TYPE bigint", "migrated": "ADD tier text DEFAULT 'basic'"}
 
 
 def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
@@ -39,11 +31,11 @@ def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
     import strandline as sl
 
     client = sl.connect(bootstrap)
-    if job in ("sink", "upsert"):
-        made = sl.Sink(client, name, f"rows-{count}", url, table=name, key="id" if job == "upsert" else None)
+    if job == "sink":
+        made = sl.Sink(client, name, f"rows-{count}", url, table=name)
     else:
         made = sl.Capture(client, name, url, tables=[name])
-    assert made.run(until="latest").written == (0 if job == "same" else count)
+    assert made.run(until="latest").written == count
 
 
 def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
@@ -62,20 +54,6 @@ def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
         sink = PostgreSQLSink(to.hostname, to.port, to.path[1:], to.username, to.password, name, **options)
         app.dataframe(app.topic(f"rows-{count}")).sink(sink)
         app.run(count=count)
-
-
-def dlt(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
-    """Write the batches of a scan with dlt, as CSV, which is its fastest way."""
-    os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
-    import dlt
-
-    import strandline as sl
-
-    columns = [column.split()[0] for column in COLUMNS.split(", ")]
-    batches = sl.connect(bootstrap).topic(f"rows-{count}").scan(value_format="json", columns=columns).to_batches()
-    with tempfile.TemporaryDirectory() as folder:
-        pipeline = dlt.pipeline(name, folder, destination=dlt.destinations.postgres(url), dataset_name=name)
-        pipeline.run(batches, table_name=name, loader_file_format="csv")
 
 
 def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
@@ -102,7 +80,7 @@ def cost(python: str, *arguments: object, script: str = __file__) -> tuple[float
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
 
 
-def main(count: int, runs: int, peers: str | None, only: list[str], only_cpu: bool, write: bool) -> None:
+def main(count: int, runs: int, peer: str | None, only: list[str], write: bool) -> None:
     """Print the table."""
     sys.path.append(str(Path(__file__).parents[1]))
     from report import cell, publish, table
@@ -112,21 +90,18 @@ def main(count: int, runs: int, peers: str | None, only: list[str], only_cpu: bo
 
     with sl.Cluster(isolation="process") as cluster, postgres() as server:
         db, numbers, bootstrap = server.database(), itertools.count(), cluster.bootstrap_servers
-        for rows in {FEW, count} if only_cpu else {FEW, count, 10 * count}:
+        for rows in (FEW, count):
             cost(sys.executable, "fill", bootstrap, "-", "-", rows)
 
         def run(job: str, rows: int) -> tuple[float, float]:
-            name, is_capture = f"t{next(numbers)}", job in ("read", "changes", *MIGRATIONS)
-            db.table(name, COLUMNS + ", PRIMARY KEY (id)" * (is_capture or job == "upsert"))
+            name, is_capture = f"t{next(numbers)}", job in ("read", "changes")
+            db.table(name, COLUMNS + ", PRIMARY KEY (id)" * is_capture)
             if job == "changes":
                 cost(sys.executable, job, bootstrap, db.url, name, 0)
             if is_capture:
                 db(f"INSERT INTO {name} SELECT {VALUES} FROM generate_series(1, {rows}) i")
-            if job in MIGRATIONS:
-                cost(sys.executable, "read", bootstrap, db.url, name, rows)
-                db(f"ALTER TABLE {name} {MIGRATIONS[job]}")
-            found = cost(str(peers) if job in ("quix", "dlt") else sys.executable, job, bootstrap, db.url, name, rows)
-            assert db(f"SELECT count(*) FROM {f'{name}.' * (job == 'dlt')}{name}") == [(rows,)]
+            found = cost(str(peer) if job == "quix" else sys.executable, job, bootstrap, db.url, name, rows)
+            assert db(f"SELECT count(*) FROM {name}") == [(rows,)]
             if is_capture:
                 db(f"SELECT pg_drop_replication_slot('{name}')")
                 cluster.admin().delete_topics([f"{name}.public.{name}"])
@@ -135,31 +110,26 @@ def main(count: int, runs: int, peers: str | None, only: list[str], only_cpu: bo
 
         lines = []
         for job, title in JOBS.items():
-            is_peer = job in ("quix", "dlt")
-            if job in only and (peers or not is_peer):
+            if job in only and (peer or job != "quix"):
                 # The first run of a program compiles its modules.
                 start = min(run(job, FEW)[0] for _ in range(2))
-                cpu, memory = zip(*(run(job, count) for _ in range(runs)), strict=True)
-                larger = [] if only_cpu or is_peer else [run(job, 10 * count)[1]]
-                lines.append(
-                    [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
-                )
+                cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
+                lines.append([title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory)])
                 print(*lines[-1], sep=" | ", file=sys.stderr)
-    heads = [f"{count:,} rows", "CPU s a million rows", "memory, MB", "with ten times the rows"]
+    heads = [f"{count:,} rows", "CPU s a million rows", "memory, MB"]
     publish("postgres", table(heads, lines), write=write)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rows", type=int, default=500_000)
-    parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--peers")
+    parser.add_argument("--rows", type=int, default=300_000)
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--quix")
     parser.add_argument("--only", nargs="+", choices=JOBS, default=list(JOBS))
-    parser.add_argument("--only-cpu", action="store_true")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.job:
-        {"quix": quix, "dlt": dlt, "fill": fill}.get(given.job[0], ours)(*given.job[:4], int(given.job[4]))
+        {"quix": quix, "fill": fill}.get(given.job[0], ours)(*given.job[:4], int(given.job[4]))
     else:
-        main(given.rows, given.runs, given.peers, given.only, given.only_cpu, given.write)
+        main(given.rows, given.runs, given.quix, given.only, given.write)

@@ -6,43 +6,16 @@ CPU times are those of the whole process with the broker, and of its child proce
 """
 
 import argparse
-import resource
-import statistics
 import subprocess
-import time
-from collections.abc import Callable
 
 import duckdb
 import polars as pl
-from report import RUNS, cell, publish, table, times
+from report import publish, table
+from turns import HEADS, row
 
 import strandline as sl
 
-Work = Callable[[], object]
 KEYS = 10_000
-
-
-def cpu_time() -> float:
-    """Return the CPU time of this process and of its children."""
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + children.ru_utime + children.ru_stime
-
-
-def row(label: str, ours: Work, **peers: Work) -> list[str]:
-    """Check that all return the same, run them in turns, and compare ours with the peer of the least CPU time."""
-    works = {"ours": ours, **peers}
-    results = [work() for work in works.values()]
-    assert all(result == results[0] for result in results), results
-    walls: dict[str, list[float]] = {name: [] for name in works}
-    cpus: dict[str, list[float]] = {name: [] for name in works}
-    for name, work in [*works.items()] * RUNS:
-        wall, cpu = time.perf_counter(), cpu_time()
-        work()
-        walls[name].append(time.perf_counter() - wall)
-        cpus[name].append(cpu_time() - cpu)
-    peer = min(peers, key=lambda name: statistics.median(cpus[name]))
-    own, other = ([cell(walls[name]), cell(cpus[name])] for name in ("ours", peer))
-    return [label, *own, peer, *other, times(cpus["ours"], cpus[peer])]
 
 
 def main(count: int, write: bool) -> None:
@@ -90,8 +63,7 @@ def main(count: int, write: bool) -> None:
                 kcat=lambda: int(subprocess.run(grep, shell=True, capture_output=True, check=True).stdout),
             ),
         ]
-    heads = ["work", "wall, s", "CPU, s", "best peer", "its wall, s", "its CPU, s", "share of its CPU"]
-    publish("questions", table(heads, rows), write=write)
+    publish("questions", table(HEADS, rows), write=write)
 
 
 if __name__ == "__main__":

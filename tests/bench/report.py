@@ -1,32 +1,22 @@
 """Collects the figures of several runs, and writes their medians and ranges into docs/benchmarks.md."""
 
 import os
+import re
 import statistics
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "benchmarks.md"
 #: How often each figure is measured.
-RUNS = 5
+RUNS = 3
 
 #: What one run has measured, by name.
 Figures = dict[str, float]
 #: What all runs have measured, by name. A figure that was not measured has no runs.
 Runs = defaultdict[str, list[float]]
-
-
-@dataclass(frozen=True)
-class Row:
-    """A row that compares our broker with Apache Kafka. A row without a unit explains the one before it."""
-
-    figure: str
-    label: str
-    unit: str
-    more_is_better: bool = False
 
 
 def collected(runs: Iterable[Mapping[str, float]] = ()) -> Runs:
@@ -45,7 +35,9 @@ def shown(value: float) -> str:
 
 def cell(runs: Sequence[float]) -> str:
     """Format the median and the range of a figure."""
-    return f"{shown(statistics.median(runs))} ({shown(min(runs))} to {shown(max(runs))})" if runs else "-"
+    if len(runs) < 2:
+        return shown(runs[0]) if runs else "-"
+    return f"{shown(statistics.median(runs))} ({shown(min(runs))} to {shown(max(runs))})"
 
 
 def times(more: Sequence[float], less: Sequence[float]) -> str:
@@ -60,20 +52,9 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([head, "|---" * len(heads) + "|", *lines]) if lines else ""
 
 
-def of_brokers(title: str, rows: Iterable[Row], found: Mapping[str, Runs]) -> str:
-    """Return the table of the rows that were measured. A ratio above 1 means that our broker is better."""
-    lines = []
-    for row in rows:
-        theirs, ours = found["kafka"][row.figure], found["strandline"][row.figure]
-        better = "" if not row.unit else times(ours, theirs) if row.more_is_better else times(theirs, ours)
-        if theirs or ours:
-            lines.append([f"{row.label}, {row.unit}".removesuffix(", "), cell(theirs), cell(ours), better])
-    return table([title, "Apache Kafka 4.4.0", "strandline", "times better"], lines)
-
-
 def of_figures(title: str, found: Runs) -> str:
     """Return a table with a row for each figure, whose name is its label."""
-    return table([title, "strandline"], ([label, cell(runs)] for label, runs in found.items()))
+    return table([title, "Strandline"], ([label, cell(runs)] for label, runs in found.items()))
 
 
 def machine() -> str:
@@ -83,15 +64,28 @@ def machine() -> str:
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, cwd=ROOT, check=False
     )
-    return f"On {os.cpu_count()} cores of {models[0] if models else 'an unknown kind'}, at {commit.stdout.strip()}."
+    model = models[0] if models else "an unknown kind"
+    return f"All figures are from {os.cpu_count()} cores of {model}, at commit {commit.stdout.strip()}."
+
+
+def with_section(page: str, mark: str, text: str) -> str:
+    """Return the page with a text between the marks that match this pattern."""
+    section = rf"(?s)(<!-- bench-({mark}):begin -->\n).*?(<!-- bench-\2:end -->)"
+    page, count = re.subn(section, lambda found: f"{found[1]}{text}\n{found[3]}", page)
+    assert count, f"{PAGE} has no section {mark}"
+    return page
 
 
 def publish(mark: str, *tables: str, write: bool) -> None:
-    """Print tables. With `write`, they also replace what is between their marks in the docs."""
-    text = "\n\n".join([*filter(None, tables), machine()])
-    print(text, flush=True)
+    """Print tables. With `write`, they also replace their section of the docs.
+
+    The page has the figures of one commit on one machine, so those of another one are removed.
+    """
+    text = "\n\n".join(filter(None, tables))
+    print(text, machine(), sep="\n\n", flush=True)
     if write:
-        begin, end = f"<!-- bench-{mark}:begin -->", f"<!-- bench-{mark}:end -->"
-        before, rest = PAGE.read_text().split(begin)
-        _, after = rest.split(end)
-        PAGE.write_text(f"{before}{begin}\n{text}\n{end}{after}")
+        page = PAGE.read_text()
+        if machine() not in page:
+            page = with_section(page, r"\w+", "This is not measured yet.")
+            page = with_section(page, "machine", machine())
+        PAGE.write_text(with_section(page, mark, text))

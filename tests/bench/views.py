@@ -111,20 +111,16 @@ def measure(cluster: Any, python: str, job: str, topic: str, name: str, count: i
         follower.wait_for(work())
         return time.monotonic() - began
 
-    def step() -> set[bytes]:
-        follower.change(CHANGES)
-        return follower.send_marks(range(4))
-
     marks = follower.send_marks(range(4))
     with subprocess.Popen([python, __file__, "--job", job, cluster.bootstrap_servers, topic, name]) as process:
         try:
-            figures = {"start": seconds_of(lambda: marks), "start_cpu": cpu_seconds(process.pid)}
-            times = []
+            follower.wait_for(marks)
+            figures = {"start_cpu": cpu_seconds(process.pid)}
             for _ in range(STEPS):
-                times.append(seconds_of(step))
+                follower.change(CHANGES)
+                follower.wait_for(follower.send_marks(range(4)))
                 time.sleep(0.15)
             figures["step_cpu"] = 1000 * (cpu_seconds(process.pid) - figures["start_cpu"]) / STEPS
-            figures["step"] = 1000 * statistics.median(times)
             delays = []
             for _ in range(STEPS):
                 time.sleep(follower.chance.random() / 5)
@@ -144,13 +140,13 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
 
     import strandline as sl
 
-    plans = [("by", count, runs), ("whole", count, runs), ("by", 10 * count, 1)] + [("pathway", count, runs)] * bool(
-        peer
-    )
+    plans = [("by", count), ("whole", count), ("by", 4 * count)]
+    if peer:
+        plans.append(("pathway", count))
     names = (f"result{number}" for number in itertools.count())
     lines = []
     with sl.Cluster(isolation="process") as cluster:
-        for rows in (count, 10 * count):
+        for rows in (count, 4 * count):
             fill_command = [
                 sys.executable,
                 __file__,
@@ -161,20 +157,18 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
                 str(rows),
             ]
             subprocess.run(fill_command, check=True)
-        for job, rows, times in plans:
+        for job, rows in plans:
             python = str(peer) if job == "pathway" else sys.executable
             found = collected(
-                measure(cluster, python, job, f"orders{rows}", job + next(names), rows) for _ in range(times)
+                measure(cluster, python, job, f"orders{rows}", job + next(names), rows) for _ in range(runs)
             )
-            figures = ("start_cpu", "start", "step_cpu", "step", "delay", "memory")
+            figures = ("start_cpu", "step_cpu", "delay", "memory")
             lines.append([f"{TITLES[job]}, {rows:,} orders", *(cell(found[it]) for it in figures)])
             print(*lines[-1], sep=" | ", file=sys.stderr)
     heads = [
         "",
         "start, CPU s",
-        "start, s",
         f"{CHANGES:,} changes, CPU ms",
-        "the same, ms",
         "one change, ms",
         "memory, MB",
     ]
@@ -184,7 +178,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--runs", type=int, default=1)
     parser.add_argument("--pathway")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     parser.add_argument("--job", nargs=4, help=argparse.SUPPRESS)

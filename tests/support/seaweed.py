@@ -87,7 +87,7 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
     master, volume, filer, s3, catalog = free_ports(5)
     command = [weed, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]
     command += [f"-master.port={master}", f"-volume.port={volume}", f"-filer.port={filer}"]
-    command += [f"-s3.port.iceberg={catalog}", "-master.volumeSizeLimitMB=64", "-volume.max=100"]
+    command += [f"-s3.port.iceberg={catalog}", "-master.volumeSizeLimitMB=64", "-volume.max=400"]
     environment = {**os.environ, "AWS_ACCESS_KEY_ID": FIRST_KEY, "AWS_SECRET_ACCESS_KEY": FIRST_KEY * 2}
     log = (folder / "log.txt").open("w")
     with log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as server:

@@ -1,0 +1,174 @@
+"""Our Python client beside confluent-kafka and aiokafka, with one broker in a process of its own. Prints a table.
+
+    clients.py [--runs 3] [--write]
+
+The clients take turns, and the first turn is a warm-up. Each is used in the fastest way that its documentation shows.
+"""
+
+import argparse
+import asyncio
+import itertools
+import json
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import polars as pl
+import pyarrow as pa
+from aiokafka import AIOKafkaProducer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
+from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry.avro import AvroDeserializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+from report import RUNS, cell, publish, table, times
+
+import strandline as sl
+
+COUNT = 500_000
+#: The slow peers get fewer records.
+FEW = 50_000
+VALUE = bytes(100)
+ORDER = {"id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency": "EUR", "items": 3, "is_paid": True}
+#: For all producers: no record is lost or duplicated, and batches are sent soon.
+LINGER, BATCH = 5, 128 << 10
+PRODUCER = {"acks": "all", "enable.idempotence": True, "linger.ms": LINGER, "batch.size": BATCH}
+#: By default librdkafka pauses for a second whenever 100,000 messages are waiting.
+FETCH_AHEAD = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
+
+#: Does some work, and returns the number of its records.
+Work = Callable[[sl.Cluster], int]
+
+
+def send(value: object, cluster: sl.Cluster) -> int:
+    with cluster.producer(PRODUCER) as producer:
+        for _ in range(COUNT):
+            producer.send("sent", value)
+    return COUNT
+
+
+def their_send(value: Callable[[], bytes], cluster: sl.Cluster) -> int:
+    settings = {"bootstrap.servers": cluster.bootstrap_servers, "queue.buffering.max.messages": COUNT}
+    producer = Producer({**settings, **PRODUCER})
+    producer.list_topics("sent", timeout=10)
+    for _ in range(COUNT):
+        producer.produce("sent", value())
+    assert producer.flush(120) == 0
+    return COUNT
+
+
+def await_sends(cluster: sl.Cluster) -> int:
+    async def send_all() -> int:
+        async with cluster.async_producer(PRODUCER) as producer:
+            return len(await asyncio.gather(*[producer.send("sent", VALUE) for _ in range(FEW)]))
+
+    return asyncio.run(send_all())
+
+
+def their_await_sends(cluster: sl.Cluster) -> int:
+    async def send_all() -> int:
+        options = {"acks": "all", "enable_idempotence": True, "linger_ms": LINGER, "max_batch_size": BATCH}
+        async with AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers, **options) as producer:
+            return len(await asyncio.gather(*[await producer.send("sent", VALUE) for _ in range(FEW)]))
+
+    return asyncio.run(send_all())
+
+
+def their_batches(cluster: sl.Cluster, topic: str, count: int) -> Iterator[list[Message]]:
+    """Yield the first messages of a topic."""
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "bench", **FETCH_AHEAD})
+    consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+    while count:
+        messages = consumer.consume(min(count, 10_000), 1)
+        count -= len(messages)
+        yield messages
+    consumer.close()
+
+
+def iterate(cluster: sl.Cluster) -> int:
+    with cluster.consumer("bytes", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        return sum(message.value == VALUE for message in consumer)
+
+
+def their_iterate(cluster: sl.Cluster) -> int:
+    messages = itertools.chain.from_iterable(their_batches(cluster, "bytes", COUNT))
+    return sum(message.value() == VALUE for message in messages)
+
+
+def to_arrow(cluster: sl.Cluster) -> int:
+    with sl.connect(cluster.bootstrap_servers) as client:
+        return len(pa.table(client.topic("bytes").scan()))
+
+
+def their_to_arrow(cluster: sl.Cluster) -> int:
+    batches = []
+    for messages in their_batches(cluster, "bytes", COUNT):
+        columns = {
+            "partition": pa.array([it.partition() for it in messages], pa.int32()),
+            "offset": pa.array([it.offset() for it in messages], pa.int64()),
+            "timestamp": pa.array([it.timestamp()[1] for it in messages], pa.timestamp("ms", "UTC")),
+            "key": pa.array([it.key() for it in messages], pa.binary()),
+            "value": pa.array([it.value() for it in messages], pa.binary()),
+        }
+        batches.append(pa.record_batch(columns))
+    return len(pa.Table.from_batches(batches))
+
+
+def avro_to_polars(cluster: sl.Cluster) -> int:
+    return len(cluster.topic("avro").to_polars(value_format="avro"))
+
+
+def their_avro_to_polars(cluster: sl.Cluster) -> int:
+    deserialize = AvroDeserializer(SchemaRegistryClient({"url": cluster.schema_registry_url}))
+    context = SerializationContext("avro", MessageField.VALUE)
+    rows: list[Any] = []
+    for messages in their_batches(cluster, "avro", FEW):
+        rows.extend(deserialize(message.value(), context) for message in messages)
+    return len(pl.DataFrame(rows))
+
+
+#: Our work and the peer's, by the label of their row.
+ROWS: dict[str, tuple[Work, Work]] = {
+    "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, lambda: VALUE)),
+    "`send` of a dict, which the peer gives to `json.dumps`": (
+        partial(send, ORDER),
+        partial(their_send, lambda: json.dumps(ORDER).encode()),
+    ),
+    "sends that are awaited together; the peer is aiokafka": (await_sends, their_await_sends),
+    "iterate a consumer": (iterate, their_iterate),
+    "a topic to Arrow": (to_arrow, their_to_arrow),
+    "a topic of Avro to polars": (avro_to_polars, their_avro_to_polars),
+}
+
+
+def rate(work: Work, cluster: sl.Cluster) -> float:
+    """Return the thousand records a second of some work."""
+    began = time.perf_counter()
+    count = work(cluster)
+    return count / 1000 / (time.perf_counter() - began)
+
+
+def main(runs: int, write: bool) -> None:
+    """Print the table."""
+    rows = []
+    with sl.Cluster(isolation="process", schema_registry=True) as cluster:
+        for topic in ("sent", "bytes", "avro"):
+            cluster.create_topic(topic, num_partitions=1)
+        with cluster.producer() as producer:
+            producer.send_table("bytes", pa.table({"value": [VALUE] * COUNT}), value="value")
+            orders = pl.DataFrame([ORDER] * COUNT).with_columns(id=pl.int_range(COUNT))
+            producer.send_table("avro", orders, value_format="avro")
+        for label, works in ROWS.items():
+            turns = [[rate(work, cluster) for work in works] for _ in range(1 + runs)]
+            ours, theirs = zip(*turns[1:], strict=True)
+            rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
+    heads = ["thousand records a second", "confluent-kafka", "Strandline", "times better"]
+    publish("clients", table(heads, rows), write=write)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=RUNS)
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    given = parser.parse_args()
+    main(given.runs, given.write)

@@ -1,0 +1,34 @@
+"""Compares some work in this process with its peers, which take turns."""
+
+import resource
+import statistics
+import time
+from collections.abc import Callable
+
+from report import cell, collected, times
+
+Work = Callable[[], object]
+HEADS = ["work", "wall, s", "CPU, s", "best peer", "its CPU, s", "share of its CPU"]
+TURNS = 5
+
+
+def cpu_time() -> float:
+    """Return the CPU time of this process and of its children."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
+def row(label: str, ours: Work, **peers: Work) -> list[str]:
+    """Check that all return the same, and compare ours with the peer of the least CPU time."""
+    works = {"ours": ours, **peers}
+    results = [work() for work in works.values()]
+    assert all(result == results[0] for result in results), results
+    walls = collected()
+    cpus = collected()
+    for name, work in [*works.items()] * TURNS:
+        wall, cpu = time.perf_counter(), cpu_time()
+        work()
+        walls[name].append(time.perf_counter() - wall)
+        cpus[name].append(cpu_time() - cpu)
+    peer = min(peers, key=lambda name: statistics.median(cpus[name]))
+    return [label, cell(walls["ours"]), cell(cpus["ours"]), peer, cell(cpus[peer]), times(cpus["ours"], cpus[peer])]
