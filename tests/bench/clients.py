@@ -3,6 +3,7 @@
     clients.py [--runs 3] [--write]
 
 The clients take turns, and the first turn is a warm-up. Each is used in the fastest way that its documentation shows.
+The time of a producer or a consumer begins after its first record.
 """
 
 import argparse
@@ -11,8 +12,8 @@ import itertools
 import json
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
-from typing import Any
 
 import polars as pl
 import pyarrow as pa
@@ -36,116 +37,134 @@ PRODUCER = {"acks": "all", "enable.idempotence": True, "linger.ms": LINGER, "bat
 #: By default librdkafka pauses for a second whenever 100,000 messages are waiting.
 FETCH_AHEAD = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
 
-#: Does some work, and returns the number of its records.
-Work = Callable[[sl.Cluster], int]
+#: Does some work, and returns its thousand records a second.
+Work = Callable[[sl.Cluster], float]
 
 
-def send(value: object, cluster: sl.Cluster) -> int:
+def rate(count: int, began: float) -> float:
+    return count / 1000 / (time.perf_counter() - began)
+
+
+def send(value: object, cluster: sl.Cluster) -> float:
     with cluster.producer(PRODUCER) as producer:
+        producer.send("sent", value).result()
+        began = time.perf_counter()
         for _ in range(COUNT):
             producer.send("sent", value)
-    return COUNT
+        producer.flush()
+        return rate(COUNT, began)
 
 
-def their_send(value: Callable[[], bytes], cluster: sl.Cluster) -> int:
+def their_send(is_dict: bool, cluster: sl.Cluster) -> float:
     settings = {"bootstrap.servers": cluster.bootstrap_servers, "queue.buffering.max.messages": COUNT}
     producer = Producer({**settings, **PRODUCER})
-    producer.list_topics("sent", timeout=10)
+    producer.produce("sent", VALUE)
+    producer.flush(120)
+    began = time.perf_counter()
     for _ in range(COUNT):
-        producer.produce("sent", value())
+        producer.produce("sent", json.dumps(ORDER) if is_dict else VALUE)
     assert producer.flush(120) == 0
-    return COUNT
+    return rate(COUNT, began)
 
 
-def await_sends(cluster: sl.Cluster) -> int:
-    async def send_all() -> int:
+def await_sends(cluster: sl.Cluster) -> float:
+    async def send_all() -> float:
         async with cluster.async_producer(PRODUCER) as producer:
-            return len(await asyncio.gather(*[producer.send("sent", VALUE) for _ in range(FEW)]))
+            await producer.send("sent", VALUE)
+            began = time.perf_counter()
+            await asyncio.gather(*[producer.send("sent", VALUE) for _ in range(FEW)])
+            return rate(FEW, began)
 
     return asyncio.run(send_all())
 
 
-def their_await_sends(cluster: sl.Cluster) -> int:
-    async def send_all() -> int:
+def their_await_sends(cluster: sl.Cluster) -> float:
+    async def send_all() -> float:
         options = {"acks": "all", "enable_idempotence": True, "linger_ms": LINGER, "max_batch_size": BATCH}
         async with AIOKafkaProducer(bootstrap_servers=cluster.bootstrap_servers, **options) as producer:
-            return len(await asyncio.gather(*[await producer.send("sent", VALUE) for _ in range(FEW)]))
+            await producer.send_and_wait("sent", VALUE)
+            began = time.perf_counter()
+            await asyncio.gather(*[await producer.send("sent", VALUE) for _ in range(FEW)])
+            return rate(FEW, began)
 
     return asyncio.run(send_all())
 
 
-def their_batches(cluster: sl.Cluster, topic: str, count: int) -> Iterator[list[Message]]:
-    """Yield the first messages of a topic."""
+@contextmanager
+def their_batches(cluster: sl.Cluster, topic: str, count: int) -> Iterator[Iterator[list[Message]]]:
+    """Read the first message of a topic, and return the lists of the others, up to `count` in all."""
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "bench", **FETCH_AHEAD})
     consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
-    while count:
-        messages = consumer.consume(min(count, 10_000), 1)
-        count -= len(messages)
-        yield messages
+    assert consumer.poll(60) is not None
+
+    def batches(left: int) -> Iterator[list[Message]]:
+        while left:
+            messages = consumer.consume(min(left, 10_000), 1)
+            left -= len(messages)
+            yield messages
+
+    yield batches(count - 1)
     consumer.close()
 
 
-def iterate(cluster: sl.Cluster) -> int:
+def iterate(cluster: sl.Cluster) -> float:
     with cluster.consumer("bytes", auto_offset_reset="earliest", stop_at_end=True) as consumer:
-        return sum(message.value == VALUE for message in consumer)
+        next(consumer)
+        began = time.perf_counter()
+        return rate(sum(message.value == VALUE for message in consumer), began)
 
 
-def their_iterate(cluster: sl.Cluster) -> int:
-    messages = itertools.chain.from_iterable(their_batches(cluster, "bytes", COUNT))
-    return sum(message.value() == VALUE for message in messages)
+def their_iterate(cluster: sl.Cluster) -> float:
+    with their_batches(cluster, "bytes", COUNT) as batches:
+        began = time.perf_counter()
+        return rate(sum(message.value() == VALUE for message in itertools.chain.from_iterable(batches)), began)
 
 
-def to_arrow(cluster: sl.Cluster) -> int:
+def to_arrow(cluster: sl.Cluster) -> float:
     with sl.connect(cluster.bootstrap_servers) as client:
-        return len(pa.table(client.topic("bytes").scan()))
+        began = time.perf_counter()
+        return rate(len(pa.table(client.topic("bytes").scan())), began)
 
 
-def their_to_arrow(cluster: sl.Cluster) -> int:
-    batches = []
-    for messages in their_batches(cluster, "bytes", COUNT):
-        columns = {
-            "partition": pa.array([it.partition() for it in messages], pa.int32()),
-            "offset": pa.array([it.offset() for it in messages], pa.int64()),
-            "timestamp": pa.array([it.timestamp()[1] for it in messages], pa.timestamp("ms", "UTC")),
-            "key": pa.array([it.key() for it in messages], pa.binary()),
-            "value": pa.array([it.value() for it in messages], pa.binary()),
-        }
-        batches.append(pa.record_batch(columns))
-    return len(pa.Table.from_batches(batches))
+def their_to_arrow(cluster: sl.Cluster) -> float:
+    with their_batches(cluster, "bytes", COUNT) as batches:
+        began = time.perf_counter()
+        parts = []
+        for messages in batches:
+            columns = {
+                "partition": pa.array([it.partition() for it in messages], pa.int32()),
+                "offset": pa.array([it.offset() for it in messages], pa.int64()),
+                "timestamp": pa.array([it.timestamp()[1] for it in messages], pa.timestamp("ms", "UTC")),
+                "key": pa.array([it.key() for it in messages], pa.binary()),
+                "value": pa.array([it.value() for it in messages], pa.binary()),
+            }
+            parts.append(pa.record_batch(columns))
+        return rate(len(pa.Table.from_batches(parts)), began)
 
 
-def avro_to_polars(cluster: sl.Cluster) -> int:
-    return len(cluster.topic("avro").to_polars(value_format="avro"))
+def avro_to_polars(cluster: sl.Cluster) -> float:
+    began = time.perf_counter()
+    return rate(len(cluster.topic("avro").to_polars(value_format="avro")), began)
 
 
-def their_avro_to_polars(cluster: sl.Cluster) -> int:
+def their_avro_to_polars(cluster: sl.Cluster) -> float:
     deserialize = AvroDeserializer(SchemaRegistryClient({"url": cluster.schema_registry_url}))
     context = SerializationContext("avro", MessageField.VALUE)
-    rows: list[Any] = []
-    for messages in their_batches(cluster, "avro", FEW):
-        rows.extend(deserialize(message.value(), context) for message in messages)
-    return len(pl.DataFrame(rows))
+    with their_batches(cluster, "avro", FEW) as batches:
+        began = time.perf_counter()
+        rows = [deserialize(message.value(), context) for message in itertools.chain.from_iterable(batches)]
+        return rate(len(pl.DataFrame(rows)), began)
 
 
 #: Our work and the peer's, by the label of their row.
 ROWS: dict[str, tuple[Work, Work]] = {
-    "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, lambda: VALUE)),
-    "`send` of a dict, which the peer gives to `json.dumps`": (
-        partial(send, ORDER),
-        partial(their_send, lambda: json.dumps(ORDER).encode()),
-    ),
+    "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, False)),
+    "`send` of a dict, which the peer gives to `json.dumps`": (partial(send, ORDER), partial(their_send, True)),
     "sends that are awaited together; the peer is aiokafka": (await_sends, their_await_sends),
     "iterate a consumer": (iterate, their_iterate),
     "a topic to Arrow": (to_arrow, their_to_arrow),
     "a topic of Avro to polars": (avro_to_polars, their_avro_to_polars),
 }
-
-
-def rate(work: Work, cluster: sl.Cluster) -> float:
-    """Return the thousand records a second of some work."""
-    began = time.perf_counter()
-    count = work(cluster)
-    return count / 1000 / (time.perf_counter() - began)
 
 
 def main(runs: int, write: bool) -> None:
@@ -159,7 +178,7 @@ def main(runs: int, write: bool) -> None:
             orders = pl.DataFrame([ORDER] * COUNT).with_columns(id=pl.int_range(COUNT))
             producer.send_table("avro", orders, value_format="avro")
         for label, works in ROWS.items():
-            turns = [[rate(work, cluster) for work in works] for _ in range(1 + runs)]
+            turns = [[work(cluster) for work in works] for _ in range(1 + runs)]
             ours, theirs = zip(*turns[1:], strict=True)
             rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
     heads = ["thousand records a second", "confluent-kafka", "Strandline", "times better"]
