@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 from importlib import import_module
 from typing import Any
 
@@ -27,6 +28,14 @@ def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:
             raise ImportError(f"{what} {problem}")
         _log_once(problem)
     return found
+
+
+def imported(package: str) -> Any:
+    """Return a library if the program has imported it, otherwise `None`.
+
+    It waits if another thread is still importing the library, whose module in `sys.modules` lacks names until then.
+    """
+    return None if sys.modules.get(package) is None else import_module(package)
 
 
 def _too_old(package: str, version: str) -> str | None:

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._arrow import as_table, integer, integers
-from strandline._optional import needs
+from strandline._optional import imported, needs
 from strandline._pipelines import untyped
 from strandline._pipelines.duck import durations, for_sql, of_relation
 from strandline._pipelines.fields import at_path, concat
@@ -90,8 +90,8 @@ def to_table(
 
     A frame without rows may lack them, unless its columns are `is_exact`. An input has no `value_format`.
     """
-    polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
-    duckdb, is_json = sys.modules.get("duckdb"), value_format in (None, "json", "json-schema")
+    polars, pandas = imported("polars"), imported("pandas")
+    duckdb, is_json = imported("duckdb"), value_format in (None, "json", "json-schema")
     if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
         frame = of_relation(frame, value_format == "protobuf")
     elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
@@ -296,7 +296,7 @@ class Query:
 
     def _failures(self) -> tuple[type[BaseException], ...]:
         """Return the errors after which the query is tried with other types. A function may raise any."""
-        polars = sys.modules.get("polars")
+        polars = imported("polars")
         of_functions = (Exception, *([polars.exceptions.PanicException] if polars else []))
         return of_functions if self.spec.sql is None else mistakes()
 
@@ -453,7 +453,7 @@ def _instant(grid: Grid) -> pa.DataType:
 
 def mistakes() -> tuple[type[Exception], ...]:
     """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
-    polars, duckdb = sys.modules.get("polars"), sys.modules.get("duckdb")
+    polars, duckdb = imported("polars"), imported("duckdb")
     of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
     return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
 

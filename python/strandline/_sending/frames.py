@@ -9,7 +9,6 @@ from __future__ import annotations
 import datetime as dt
 import json
 import math
-import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -18,7 +17,7 @@ from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from strandline._optional import needs
+from strandline._optional import imported, needs
 from strandline._scans import reading
 from strandline._sending.declared import suggestion
 from strandline._sending.duck import wrong_exports
@@ -314,7 +313,7 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
 
 
 def _of_frame(data: object, columns: _Columns) -> object:
-    pandas, polars, keys = sys.modules.get("pandas"), sys.modules.get("polars"), columns.keys
+    pandas, polars, keys = imported("pandas"), imported("polars"), columns.keys
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for at, name in enumerate(data.columns):
             if str(name) in keys:
@@ -325,7 +324,7 @@ def _of_frame(data: object, columns: _Columns) -> object:
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _of_pandas(data, columns)
-    elif (pyarrow := sys.modules.get("pyarrow")) is not None and isinstance(data, pyarrow.Table):
+    elif (pyarrow := imported("pyarrow")) is not None and isinstance(data, pyarrow.Table):
         for name, column in zip(data.column_names, data.columns, strict=True):
             if name in keys and column.null_count and pyarrow.types.is_floating(column.type):
                 warn_of_whole_floats(column.drop_null()[:1000].to_pylist(), name)
@@ -336,7 +335,7 @@ def _of_frame(data: object, columns: _Columns) -> object:
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")
-    elif (duckdb := sys.modules.get("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
+    elif (duckdb := imported("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
         for sentence in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
             warnings.warn(sentence, stacklevel=3)
     elif isinstance(data, dict):

@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Any
 
+from strandline._optional import imported
+
 # pyarrow imports this many levels of nested columns.
 _LEVELS = 64
 
@@ -34,7 +36,7 @@ def with_text_names(cells: list[Any]) -> list[Any]:
 
 def check_names(table: object, sent: Collection[str] | None) -> None:
     """Refuse U+0000 in the columns that are sent, or in all: pyarrow would cut a name there, and polars would abort."""
-    pyarrow, polars = sys.modules.get("pyarrow"), sys.modules.get("polars")
+    pyarrow, polars = imported("pyarrow"), imported("polars")
     names: list[str] = []
     if pyarrow is not None and isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
         names = [name for field in table.schema if sent is None or field.name in sent for name in _of_pyarrow(field)]
@@ -47,7 +49,7 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
 
 def warn_of_range_index(table: object) -> None:
     """Warn of an index that pandas has stored as a range. It is not sent, because the rows may be sorted since."""
-    pyarrow = sys.modules.get("pyarrow")
+    pyarrow = imported("pyarrow")
     if pyarrow is None or not isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
         return
     for index in (table.schema.pandas_metadata or {}).get("index_columns", ()):

@@ -3,6 +3,8 @@
 import datetime as dt
 import enum
 import json
+import subprocess
+import sys
 import uuid
 from collections.abc import Callable
 from decimal import Decimal
@@ -258,3 +260,34 @@ def test_integers_beside_nulls_keep_all_digits_in_pandas(
     # The options of pyarrow still count.
     assert str(topic.scan(value_format="json").to_pandas(types_mapper=pd.ArrowDtype)["id"].dtype) == "int64[pyarrow]"
     assert str(topic.scan(value_format="json").to_pandas(integer_object_nulls=False)["id"].dtype) == "float64"
+
+
+WHILE_IMPORTING = """
+import importlib, sys, threading
+import polars as pl
+import strandline as sl
+
+is_half_imported, is_sent = threading.Event(), threading.Event()
+
+
+class Pause:
+    def find_spec(self, name, *_):
+        if name == "pyarrow.lib":
+            is_half_imported.set()
+            # A call that waits for this import ends only after it.
+            is_sent.wait(1)
+
+
+with sl.Cluster() as cluster, cluster.producer() as producer:
+    sys.meta_path.insert(0, Pause())
+    importing = threading.Thread(target=importlib.import_module, args=["pyarrow"])
+    importing.start()
+    assert is_half_imported.wait(60)
+    assert producer.send_table("orders", pl.DataFrame({"id": [1]})).rows == 1
+    is_sent.set()
+    importing.join()
+"""
+
+
+def test_a_frame_is_sent_while_another_thread_imports_a_library() -> None:
+    subprocess.run([sys.executable, "-c", WHILE_IMPORTING], check=True, timeout=120)
