@@ -373,6 +373,10 @@ pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, Storage
     }
     let url = url.trim_end_matches('/');
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
+    // Opening the store would create its folder.
+    if strandline_store::folder_of(url).is_some_and(|folder| !folder.exists()) {
+        return Err(invalid("its folder does not exist".to_owned()));
+    }
     let (defaults, _) = Values::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());
     // The caller reads the URL as a store of remote segments next, and reports this error as such.

@@ -33,6 +33,14 @@ pub use read::read;
 /// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its remote segments.
 pub const TABLES: &str = "tables";
 
+/// Returns the folder that a `file://` URL names; `None` for any other URL.
+pub fn folder_of(url: &str) -> Option<PathBuf> {
+    let path = os::path_in_url(url.strip_prefix("file://")?);
+    // A folder whose name has the escapes themselves keeps its objects.
+    let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
+    Some(PathBuf::from(decoded.as_deref().unwrap_or(path)))
+}
+
 /// Returns the name of the folder in [`TABLES`] with the tables of a cluster. An id may be any text.
 pub fn tables_folder(cluster_id: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
@@ -129,11 +137,8 @@ impl Store {
     pub fn open(url: &str, options: &Options) -> Result<Store, StoreError> {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::in_folder(FilePath::new(url)) };
         let unknown = || StoreError::Url(url.to_owned());
-        if scheme == "file" {
-            let path = os::path_in_url(rest);
-            // A folder whose name has the escapes themselves keeps its objects.
-            let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
-            return Store::in_folder(FilePath::new(decoded.as_deref().unwrap_or(path)));
+        if let Some(folder) = folder_of(url) {
+            return Store::in_folder(&folder);
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let root = Path::parse(folder).map_err(|_| unknown())?;

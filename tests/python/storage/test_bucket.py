@@ -118,6 +118,12 @@ def test_an_idle_broker_learns_of_its_successor_when_it_stops(url: str, tmp_path
     assert "was taken over by host" in second.logged()
 
 
+def test_a_reader_of_a_missing_folder_says_so_and_creates_nothing(url: str, store: Path) -> None:
+    with pytest.raises(ValueError, match="its folder does not exist"):
+        sl.open_log(url)
+    assert not store.exists()
+
+
 def test_several_brokers_and_a_folder_with_other_files_are_refused(url: str, store: Path) -> None:
     with pytest.raises(ValueError, match="so its cluster has only one broker"):
         sl.Cluster(url, brokers=3)

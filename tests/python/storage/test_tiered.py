@@ -133,6 +133,7 @@ def test_a_scan_reads_the_store_without_a_broker(tmp_path: Path, store: Path) ->
     assert topic.scan(start=since, limit=3).to_pyarrow()["offset"].to_pylist() == [70, 71, 72]
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="has flights"):
         data.topic("trains")
+    (tmp_path / "empty").mkdir()
     with pytest.raises(ValueError, match="no remote segments"):
         sl.open_log(f"file://{tmp_path / 'empty'}")
 
