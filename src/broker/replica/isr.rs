@@ -186,10 +186,11 @@ impl Leadership {
         self.min_in_sync_replicas = led.min_in_sync_replicas;
         if newer {
             // The high watermark no longer waits for a replica that was removed from the ISR, for its lag or because
-            // its broker is gone.
+            // its broker is gone. Its last fetch must not count either, or writes would wait while it catches up.
             for follower in &mut self.followers {
                 if self.isr.contains(&follower.node) && !led.isr.contains(&follower.node) {
                     follower.caught_up = None;
+                    follower.last_fetch = None;
                 }
             }
             self.isr.clone_from(&led.isr);

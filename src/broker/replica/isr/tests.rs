@@ -202,6 +202,11 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let image = LedPartition { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
     assert!(leadership.update(&image, at(2), ANY).moved);
     assert_eq!(leadership.high_watermark(), 105);
+    // It returns, and continues where its last fetch has ended.
+    let _ = leadership.appended(200, at(10), ANY);
+    let _ = fetch(&mut leadership, 3, 100, 11);
+    assert!(fetch(&mut leadership, 2, 200, 11).moved);
+    assert_eq!(leadership.high_watermark(), 200);
 }
 
 #[test]
