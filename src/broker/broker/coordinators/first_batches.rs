@@ -27,9 +27,10 @@ use strandline_replica::Partition;
 use crate::coordinators::Transactions;
 use crate::coordinators::topics::TRANSACTIONS;
 
-/// The delay before the coordinator is asked again while the markers of the last transaction are under way.
-const REST: Duration = Duration::from_millis(20);
-/// How long a produce request waits for these markers.
+/// The first and the longest delay before a busy coordinator is asked again. It is busy while the markers of the last
+/// transaction are under way, and while it replicates the partitions that another leader has added.
+const RESTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
+/// How long a produce request waits for a busy coordinator.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// What a client's version of a request expects.
@@ -81,12 +82,14 @@ impl Transactions {
         batches: Vec<(Arc<Partition>, FirstBatch)>,
     ) -> HashMap<TopicPartition, Guarded> {
         let begun = self.metadata.node.socket_clock.monotonic();
+        let mut rest = RESTS.0;
         loop {
             let mut guards = self.guard_once(transactional_id, joining, &batches).await;
             let is_busy = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
             let waits = joining == Joining::Added && self.metadata.node.socket_clock.monotonic() < begun + PATIENCE;
             if is_busy && waits {
-                self.metadata.node.socket_clock.sleep(REST).await;
+                self.metadata.node.socket_clock.sleep(rest).await;
+                rest = RESTS.1.min(2 * rest);
                 continue;
             }
             for guard in guards.values_mut() {

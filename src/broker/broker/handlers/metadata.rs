@@ -24,7 +24,8 @@
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
 //!   - A client with an older connection gets its response after [`HOLD`]. Most often it sends the request because it
-//!     lost another broker, and this broker will notice that too.
+//!     lost another broker, and this broker will notice that too. Our own client is exempt: it retries soon by itself, and
+//!     requests metadata for each scan.
 //!   - If this broker has lost its connection to an unfenced broker, the response waits until the controller has fenced
 //!     that broker or the connection works again, for up to [`VERDICT`].
 //!   - A broker stays in the list for a moment after it was lost. librdkafka also waits for a second if one response
@@ -120,7 +121,8 @@ pub(super) async fn handle(
 async fn hold(partitions: &Partitions, context: &Context) {
     let clock = &partitions.node.socket_clock;
     let among_several = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
-    if among_several && clock.monotonic() >= context.connection.since + LONG {
+    let is_ours = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
+    if among_several && !is_ours && clock.monotonic() >= context.connection.since + LONG {
         clock.sleep(HOLD).await;
     }
     let until = clock.monotonic() + VERDICT;

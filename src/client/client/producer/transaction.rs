@@ -51,8 +51,8 @@ pub use requests::{Call, Offsets, Request, Response};
 use strandline_network::config::{Backoff, Jitter, ProducerConfig};
 use strandline_network::offsets::Committer;
 
-/// The first delay while the coordinator completes the last transaction.
-const SOON: Duration = Duration::from_millis(20);
+/// The first delay while the coordinator completes the last transaction, or adds another partition to this one.
+const SOON: Duration = Duration::from_millis(2);
 
 /// A call of the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
