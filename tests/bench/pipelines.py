@@ -118,12 +118,10 @@ def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
             producer.send_table(topic, events, key="user", keep_key=True)
 
 
-def latencies() -> dict[str, float]:
-    """Return the milliseconds from sending a row until a reader of the output has it, for 40 rows."""
-    import strandline as sl
-
+def latency(client: Any) -> float:
+    """Return the median milliseconds from sending a row until a reader of the output has it, for 40 rows."""
     found = []
-    with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
+    with client.producer(linger_ms=0) as producer:
         output = client.create_topic("quick-out").stream("earliest", max_wait=0)
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
@@ -135,7 +133,18 @@ def latencies() -> dict[str, float]:
                 producer.send("quick", {"n": number})
                 next(output)
                 found.append(1e3 * (time.perf_counter() - began))
-    return {"until a row is in the output, ms": statistics.median(found), "the slowest of 40, ms": max(found)}
+    return statistics.median(found)
+
+
+def latencies() -> Figures:
+    """Return the latency with a broker in this process, and with three in others."""
+    import strandline as sl
+
+    with sl.Cluster() as cluster:
+        figures = {"until a row is in the output, ms": latency(cluster)}
+    with sl.Cluster(brokers=3, isolation="process", default_replication_factor=3) as cluster:
+        figures["the same with three replicas, over TCP, ms"] = latency(cluster)
+    return figures
 
 
 def shares() -> dict[str, float]:
