@@ -51,8 +51,10 @@ pub use requests::{Call, Offsets, Request, Response};
 use strandline_network::config::{Backoff, Jitter, ProducerConfig};
 use strandline_network::offsets::Committer;
 
-/// The first delay while the coordinator completes the last transaction, or adds another partition to this one.
-const SOON: Duration = Duration::from_millis(2);
+/// The first delay while the coordinator completes the last transaction.
+const SOON: Duration = Duration::from_millis(20);
+/// The first delay of offsets, which wait only while the coordinator adds the partitions of this transaction's records.
+const SOONER: Duration = Duration::from_millis(2);
 
 /// A call of the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -17,7 +17,7 @@ use strandline_network::offsets;
 use strandline_protocol::ErrorCode;
 
 use super::requests::raises_epoch;
-use super::{Identity, Phase, Response, SOON, Step, Transaction};
+use super::{Identity, Phase, Response, SOON, SOONER, Step, Transaction};
 use crate::{ClientError, Result};
 
 /// The errors after an old epoch, and after the coordinator has ended the transaction.
@@ -43,7 +43,7 @@ impl Transaction {
                     self.note_stray(&step, sent_at);
                 }
                 if error.retriable() {
-                    self.back_off(now, error);
+                    self.back_off(&step, now, error);
                 } else {
                     self.reset_backoff();
                     let error = self.explained(error, now);
@@ -70,9 +70,10 @@ impl Transaction {
         (self.failures, self.last_error, self.not_before) = (0, None, Duration::ZERO);
     }
 
-    fn back_off(&mut self, now: Duration, error: ClientError) {
-        let first = match error.code() {
-            Some(ErrorCode::CONCURRENT_TRANSACTIONS) => SOON.min(self.retry.first),
+    fn back_off(&mut self, step: &Step, now: Duration, error: ClientError) {
+        let first = match (error.code(), step) {
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), Step::CommitOffsets) => SOONER.min(self.retry.first),
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => SOON.min(self.retry.first),
             _ => self.retry.first,
         };
         self.failures += 1;
