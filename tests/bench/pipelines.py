@@ -88,17 +88,17 @@ def quix(bootstrap: str, job: str, topic: str, count: int) -> None:
         app.run()
 
 
-def cost(python: str, *arguments: object) -> tuple[float, float]:
-    """Return the CPU seconds and the largest memory in MB of a job's process."""
+def cost(python: str, *arguments: object) -> float:
+    """Return the CPU seconds of a job's process."""
     process = subprocess.Popen([python, __file__, "--job", *map(str, arguments)])
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     assert process.returncode == 0, arguments
-    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
+    return usage.ru_utime + usage.ru_stime
 
 
 def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
-    """Create a topic of events. This has a process of its own, because a child's memory begins at its parent's."""
+    """Create a topic of events."""
     import polars as pl
 
     import strandline as sl
@@ -187,21 +187,20 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
             for kind in {job if job == "totals" else "events" for job in jobs}:
                 cost(sys.executable, "fill", bootstrap, kind, f"{kind}-{events}", events)
 
-        def run(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
+        def run(python: str, kind: str, job: str, events: int) -> float:
             return cost(python, kind, bootstrap, job, f"{job if job == 'totals' else 'events'}-{events}", events)
 
-        def per_million(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
-            cpu, memory = run(python, kind, job, events)
-            return (cpu - run(python, kind, job, FEW)[0]) * 1e6 / (events - FEW), memory
+        def per_million(python: str, kind: str, job: str, events: int) -> float:
+            return (run(python, kind, job, events) - run(python, kind, job, FEW)) * 1e6 / (events - FEW)
 
         rows = []
         for job in jobs:
-            cpu, memory = zip(*(per_million(sys.executable, "ours", job, count) for _ in range(runs)), strict=True)
-            theirs = [per_million(peer, "quix", job, count // 10)[0]] if peer else []
-            rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu), cell(memory)])
+            cpu = [per_million(sys.executable, "ours", job, count) for _ in range(runs)]
+            theirs = [per_million(peer, "quix", job, count // 10)] if peer else []
+            rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu)])
         starts = [run(sys.executable, "ours", jobs[0], FEW) for _ in range(runs)]
-    heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better", "memory, MB"]
-    small = [{f"a process for {FEW:,} events, CPU s": cpu, "the same, memory, MB": memory} for cpu, memory in starts]
+    heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better"]
+    small = [{f"a process for {FEW:,} events, CPU s": cpu} for cpu in starts]
     publish("pipelines", table(heads, rows), "" if only_cpu else pace(runs, small), write=write)
 
 

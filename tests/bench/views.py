@@ -72,7 +72,8 @@ class Follower:
         self.result = cluster.create_topic(name, cleanup_policy="compact" if "pathway" not in name else "delete")
         self.count = count
         self.read = 0
-        self.chance = random.Random(1)
+        # The marks of two jobs must not be the same order: Pathway may keep the earlier one.
+        self.chance = random.Random(name)
         self.marks = (f"{name}-mark{number}" for number in itertools.count())
 
     def change(self, count: int) -> None:
