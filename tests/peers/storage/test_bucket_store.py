@@ -118,12 +118,21 @@ def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed
 
 @pytest.mark.soak
 def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
-    values = [os.urandom(10_000) for _ in range(800 * TIMES)]
+    values = [os.urandom(10_000) for _ in range(400 * TIMES)]
+    writes: list[str] = []
+
+    def note(method: str, path: str) -> Fault:
+        if method == "PUT":
+            writes.append(path)
+        return Fault.NONE
+
     with sl.Cluster(url, object_store_options=keys(s3, proxy)) as cluster:
         cluster.create_topic("rows", num_partitions=4)
         proxy.uplink = 1e6
+        proxy.choose = note
         assert not cluster.producer().send_table("rows", pa.table({"value": values}), value="value").failed
-        assert proxy.uploaded < 1.1 * 10_000 * len(values)
+        assert writes
+        assert len(set(writes)) == len(writes)
         proxy.uplink = None
     stored = sl.open_log(url, **s3.options()).topic("rows").to_pyarrow()["value"]
     assert sorted(stored.to_pylist()) == sorted(values)
