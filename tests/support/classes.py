@@ -30,6 +30,7 @@ def use(folder: Path) -> None:
 
 def main() -> None:
     """Write the archive."""
+    CLASSES.parent.mkdir(parents=True, exist_ok=True)
     CLASSES.unlink(missing_ok=True)
     with TemporaryDirectory() as name:
         folder = Path(name)
