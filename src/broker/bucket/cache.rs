@@ -5,20 +5,22 @@
 //!   .lock      locked while the data dir is open, with the id of its process
 //!   1, 2, ...  the copies. Their names are only in memory, so it does not matter which names the local disk allows
 //! ```
-//! Crash: the folder stays. The next start on this machine finds its lock free, and removes it.
+//! Crash: the folder stays. The next start on this machine finds its lock free, and removes it in the background, because a
+//! file system needs seconds to free gigabytes.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::thread::JoinHandle;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use strandline_common::blocking::{DiskMutex, in_place};
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_log::dir::LOCK;
-use strandline_log::fs::{File, FileLock, Map, OpenMode, SharedFs};
+use strandline_log::fs::{File, FileLock, FileSystem, Map, OpenMode, SharedFs};
 
 use crate::bucket::Shared;
 use crate::error::Cause;
@@ -35,6 +37,8 @@ pub(crate) struct Cache {
     pub(crate) fs: SharedFs,
     pub(crate) dir: PathBuf,
     lock: Mutex<Option<Box<dyn FileLock>>>,
+    /// The thread that removes the folders of killed processes.
+    tidying: Mutex<Option<JoinHandle<()>>>,
     /// The size of all copies.
     pub(crate) bytes: AtomicU64,
     copies: AtomicU64,
@@ -42,7 +46,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// Creates a folder in `parent`, and removes those of processes that were killed.
+    /// Creates a folder in `parent`, and begins to remove those of processes that were killed.
     pub(crate) fn create(fs: SharedFs, parent: &Path) -> io::Result<Cache> {
         let dir = parent.join(format!("{PREFIX}{:032x}", u128::from_be_bytes(Uuid::random().0)));
         fs.create_dir_all(&dir)?;
@@ -50,16 +54,10 @@ impl Cache {
         let lock = fs.lock(&dir.join(LOCK))?;
         let process = std::process::id();
         lock.set_holder(&process.to_string())?;
-        for entry in fs.list(parent)?.iter().filter(|entry| entry.is_dir && entry.name.starts_with(PREFIX)) {
-            let other = parent.join(&entry.name);
-            // A lock file is empty until it was locked.
-            let was_locked = fs.stat(&other.join(LOCK)).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
-            if other != dir && was_locked && matches!(fs.lock_holder(&other.join(LOCK)), Ok(None)) {
-                // The folder may belong to another user.
-                let _ = fs.remove_dir_all(&other);
-            }
-        }
-        Ok(Cache { fs, dir, lock: Mutex::new(Some(lock)), bytes: 0.into(), copies: 0.into(), process })
+        let mut abandoned = abandoned_folders(fs.as_ref(), parent)?;
+        abandoned.retain(|other| *other != dir);
+        let tidying = remove_in_background(fs.clone(), abandoned).into();
+        Ok(Cache { fs, dir, lock: Mutex::new(Some(lock)), tidying, bytes: 0.into(), copies: 0.into(), process })
     }
 
     /// Returns whether this is a forked child of the process that has the folder.
@@ -67,7 +65,7 @@ impl Cache {
         self.process != std::process::id()
     }
 
-    /// Removes the folder.
+    /// Removes the folder, and waits until those of killed processes are removed too.
     pub(crate) fn remove(&self) {
         let Some(lock) = self.lock.lock().take() else { return };
         drop(lock);
@@ -77,7 +75,36 @@ impl Cache {
             }
             _ => {}
         }
+        if let Some(tidying) = self.tidying.lock().take() {
+            let _ = tidying.join();
+        }
     }
+}
+
+/// Returns the folders in `parent` whose processes were killed.
+fn abandoned_folders(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_abandoned = |folder: &PathBuf| {
+        let lock = folder.join(LOCK);
+        // A lock file is empty until it was locked.
+        let was_locked = fs.stat(&lock).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
+        was_locked && matches!(fs.lock_holder(&lock), Ok(None))
+    };
+    let caches = fs.list(parent)?.into_iter().filter(|entry| entry.is_dir && entry.name.starts_with(PREFIX));
+    Ok(caches.map(|entry| parent.join(entry.name)).filter(is_abandoned).collect())
+}
+
+/// Starts a thread that removes folders, if there are any. Without a thread, they are left to the next start.
+fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandle<()>> {
+    if folders.is_empty() {
+        return None;
+    }
+    let remove = move || {
+        for folder in folders {
+            // The folder may belong to another user.
+            let _ = fs.remove_dir_all(&folder);
+        }
+    };
+    std::thread::Builder::new().name("bucket-tidying".to_owned()).spawn(remove).ok()
 }
 
 /// A file. Its numbers change only under the lock of [`Files`](crate::files::Files).
@@ -312,5 +339,43 @@ impl Shared {
             io::ErrorKind::NotFound => self.error(Cause::Cache(error.to_string())).into(),
             _ => error,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+    use strandline_log::fs::memory::MemoryFs;
+    use strandline_log::fs::watched::WatchedFs;
+
+    use super::*;
+
+    const PARENT: &str = "/cache";
+
+    /// Returns the folder of a cache whose process was killed.
+    fn abandoned(fs: &SharedFs) -> PathBuf {
+        Cache::create(fs.clone(), Path::new(PARENT)).unwrap().dir
+    }
+
+    #[test]
+    fn the_folder_of_a_killed_process_is_removed_and_that_of_a_running_one_stays() {
+        let fs: SharedFs = Arc::new(MemoryFs::new());
+        let running = Cache::create(fs.clone(), Path::new(PARENT)).unwrap();
+        abandoned(&fs);
+        Cache::create(fs.clone(), Path::new(PARENT)).unwrap().remove();
+        let entries = fs.list(Path::new(PARENT)).unwrap();
+        let left: Vec<_> = entries.iter().map(|entry| Path::new(PARENT).join(&entry.name)).collect();
+        assert_eq!(left, [running.dir]);
+    }
+
+    #[test]
+    fn a_start_leaves_that_removal_to_another_thread() {
+        let (faults, (sender, removals)) = (Faults::default(), std::sync::mpsc::channel());
+        let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
+        let fs = WatchedFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
+        let names = abandoned(&fs).file_name().map(|name| name.to_string_lossy().into_owned());
+        faults.set(vec![DiskFault { breakage: Breakage::Writes, names, times: None }]);
+        Cache::create(fs, Path::new(PARENT)).unwrap().remove();
+        assert_ne!(removals.try_recv().unwrap(), std::thread::current().id());
     }
 }
