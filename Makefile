@@ -139,7 +139,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 
 # The wheel that users get replaces the one of the tests, until they run again. QUIX and PATHWAY are the interpreters of
 # environments with these peers, whose rows are left out otherwise.
-BENCH ?= broker tail floor clients frames questions pipelines views exports postgres mirror bucket
+BENCH ?= tail views floor broker clients frames questions pipelines exports postgres mirror bucket
 bench: peers $(MIRROR_MAKER) ## write the tables of docs/benchmarks.md, in about an hour; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
 	for name in $(BENCH); do \

@@ -161,6 +161,8 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
             for _ in range(megabytes * 1000 // len(rows)):
                 assert not producer.send_table("rows", rows, value="value").failed
         cluster.brokers[0].kill()
+    # Otherwise the store would answer slowly, because it still writes these records to the same disk.
+    os.sync()
     began = time.perf_counter()
     with site.start(name) as cluster:
         cluster.producer().send("rows", b"x").result()

@@ -15,3 +15,10 @@ def resident_mib(pid: int) -> float:
     with open(f"/proc/{pid}/status") as file:
         fields = dict(line.split(":", 1) for line in file)
     return int(fields["VmRSS"].split()[0]) / 1024
+
+
+def stolen_seconds() -> float:
+    """Return for how long the host of a virtual machine has withheld the average core while it had work."""
+    with open("/proc/stat") as file:
+        ticks = int(file.readline().split()[8])
+    return ticks / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)

@@ -16,6 +16,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from measures import load
+from process import stolen_seconds
 from report import Figures, collected, publish, shown, table
 
 import strandline as sl
@@ -54,15 +55,18 @@ def measure(seconds: int, settings: dict[str, str]) -> Figures:
         cluster.create_topic("steady", 1, 3, min_insync_replicas=2)
         cluster.wait_healthy()
         appending = thread.submit(append_until, stop)
+        stolen = stolen_seconds()
         try:
             ages = load("steady", cluster.bootstrap_servers, "steady", seconds, 50_000, 1_000)
         finally:
             stop.set()
+        stolen = stolen_seconds() - stolen
         metrics = cluster.metrics().to_polars()
     figures = {f"{name}, ms": age for name, age in ages.items()}
     figures["appends over 50 ms"] = float(metrics.filter(name="strandline_append_stalls_total")["value"].sum())
     figures["bare appender, p99, ms"] = statistics.quantiles(appending.result(), n=100)[-1]
     figures["bare appender, max, ms"] = max(appending.result())
+    figures["the host withholds the cores, % of the time"] = 100 * stolen / seconds
     print(figures, file=sys.stderr)
     return figures
 
