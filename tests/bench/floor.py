@@ -1,6 +1,6 @@
 """Our brokers beside the floor: `floor.c`, which only receives, checks, appends and passes on the same bytes.
 
-    floor.py [--runs 5] [--gb 2] [--set KEY=VALUE] [--write]
+    floor.py [--runs 3] [--gb 2] [--set KEY=VALUE] [--write]
 
 The floor and the brokers take turns. It needs Linux, x86-64 and a C compiler.
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from measures import BATCH, RECORD, load, records_in
 from process import cpu_seconds
-from report import Figures, cell, collected, publish, table, times
+from report import RUNS, Figures, cell, collected, publish, table, times
 
 import strandline as sl
 
@@ -62,7 +62,7 @@ def in_turn(floor: Path, replicas: int, gigabytes: float, settings: dict[str, st
 def main() -> None:
     """Measure, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--runs", type=int, default=RUNS)
     parser.add_argument("--gb", type=float, default=2.0, help="how much each run produces")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")

@@ -92,8 +92,9 @@ class Follower:
         self.producer.flush()
         return marks
 
-    def wait_for(self, marks: set[bytes]) -> None:
+    def wait_for(self, marks: set[bytes], job: subprocess.Popen[bytes]) -> None:
         while marks:
+            assert job.poll() is None, f"the job has ended with {job.returncode}"
             scan = self.result.scan(self.read, columns=["value"])
             self.read = scan.positions[0]
             values = b"".join(filter(None, scan.to_pyarrow()["value"].to_pylist()))
@@ -109,17 +110,17 @@ def measure(cluster: Any, python: str, job: str, topic: str, name: str, count: i
 
     def seconds_of(work: Callable[[], set[bytes]]) -> float:
         began = time.monotonic()
-        follower.wait_for(work())
+        follower.wait_for(work(), process)
         return time.monotonic() - began
 
     marks = follower.send_marks(range(4))
     with subprocess.Popen([python, __file__, "--job", job, cluster.bootstrap_servers, topic, name]) as process:
         try:
-            follower.wait_for(marks)
+            follower.wait_for(marks, process)
             figures = {"start_cpu": cpu_seconds(process.pid)}
             for _ in range(STEPS):
                 follower.change(CHANGES)
-                follower.wait_for(follower.send_marks(range(4)))
+                follower.wait_for(follower.send_marks(range(4)), process)
                 time.sleep(0.15)
             figures["step_cpu"] = 1000 * (cpu_seconds(process.pid) - figures["start_cpu"]) / STEPS
             delays = []
@@ -178,7 +179,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--runs", type=int, default=1)
     parser.add_argument("--pathway")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
