@@ -1,5 +1,5 @@
 """Topics for Spark: `spark.read.format("strandline")`. Spark finds a data source by this package's name."""
 
-from strandline._engines.spark_source import TopicDataSource as DefaultSource
+from strandline.scan._spark_source import TopicDataSource as DefaultSource
 
 __all__ = ["DefaultSource"]

@@ -19,7 +19,7 @@ def requested(node: pytest.Item) -> dict[str, Any]:
     for marker in markers(node):
         given = dict(marker.kwargs)
         if "partitions" in given:
-            from strandline._arguments import convert
+            from strandline._base.arguments import convert
 
             names = {name: given.pop(name, None) for name in ("num_partitions", "partitions")}
             given["num_partitions"] = convert.either(**names)

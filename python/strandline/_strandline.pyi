@@ -10,11 +10,10 @@ from collections.abc import (
     Iterator,
     Mapping,
     Sequence,
+    Set as AbstractSet,
 )
-from collections.abc import Set as AbstractSet
 from contextvars import Context
-from datetime import datetime as _datetime
-from datetime import timedelta as _timedelta
+from datetime import datetime as _datetime, timedelta as _timedelta
 from os import PathLike
 from pathlib import Path
 from re import Pattern

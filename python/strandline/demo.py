@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO, TypeVar
 
 import strandline as sl
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 
 if TYPE_CHECKING:
     import polars

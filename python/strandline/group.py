@@ -133,7 +133,7 @@ class Group:
 
     def __repr__(self) -> str:
         """Show its state and its total lag."""
-        from strandline import _html
+        from strandline._base import html as _html
 
         try:
             return self._sentence(*_html.in_time(self._look))
@@ -158,6 +158,6 @@ class Group:
         return f"{sentence} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
 
     def _repr_html_(self) -> str:
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.group_lag(self)

@@ -7,16 +7,16 @@ import warnings
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from strandline._arguments import ArgumentError, convert
-from strandline._clock import monotonic
-from strandline._optional import needs
+from strandline._base.arguments import ArgumentError, convert
+from strandline._base.clock import monotonic
+from strandline._base.optional import needs
 from strandline._strandline import NativeSearch
 from strandline.results import Hits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from strandline._progress import Progress
+    from strandline._base.progress import Progress
 
 __all__ = ["Hits"]
 

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
-from strandline._arguments import convert
+from strandline._base.arguments import convert
 from strandline._jobs.job import BaseJob
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus

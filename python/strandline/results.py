@@ -9,8 +9,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from strandline._optional import needs
-from strandline._scans import preview
+from strandline._base.optional import needs
+from strandline.scan import _preview as preview
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -79,7 +79,7 @@ class _Table(ABC, Generic[Row]):
         return preview.Cells(heads, rows[1:], self._sentence())
 
     def _repr_html_(self) -> str:
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.cells(self._cells)
 

@@ -18,9 +18,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline._arguments import convert
-from strandline._clock import monotonic
-from strandline._optional import needs
+from strandline._base.arguments import convert
+from strandline._base.clock import monotonic
+from strandline._base.optional import needs
 from strandline._strandline import NativeStream
 from strandline.errors import ClosedError
 

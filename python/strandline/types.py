@@ -153,12 +153,12 @@ class TopicStatus(NamedTuple):
 
     def __repr__(self) -> str:
         """Show a summary, and the partitions as a table."""
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.status_text(self)
 
     def _repr_html_(self) -> str:
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.status(self)
 
@@ -193,7 +193,7 @@ class Diagnosis(NamedTuple):
         return "\n".join(map(str, self.findings))
 
     def _repr_html_(self) -> str:
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.diagnosis(self)
 
@@ -312,7 +312,7 @@ class GroupDescription(NamedTuple):
     members: list[GroupMember]
 
     def _repr_html_(self) -> str:
-        from strandline import _html
+        from strandline._base import html as _html
 
         return _html.group(self)
 

@@ -13,9 +13,9 @@ from ssl import SSLContext
 from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, TypedDict
 from zoneinfo import ZoneInfo
 
-from strandline._exports.specs import TimePart
-from strandline._pipelines.specs import Rows, Sessions, State, Table
 from strandline._strandline import DataDirTopic, Topic
+from strandline.export._specs import TimePart
+from strandline.pipeline._specs import Rows, Sessions, State, Table
 from strandline.scan import Committed
 from strandline.types import CommittedOffset, TopicPartition
 

@@ -12,8 +12,7 @@ import pytest
 
 from support import ROOT
 from support.brokers import Broker, Missing, start_kafka, start_strandline
-from support.postgres import Postgres
-from support.postgres import postgres as run_postgres
+from support.postgres import Postgres, postgres as run_postgres
 from support.realm import Realm, start_realm
 from support.seaweed import Seaweed, seaweed
 from support.secure import Keys, SecureBroker, make_keys, start_secure

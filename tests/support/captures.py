@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._postgres.state import FORMAT, SavedTable
+from strandline._sql.capture_state import FORMAT, SavedTable
 from support.postgres import Database
 from support.waiting import until
 

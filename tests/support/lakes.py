@@ -10,7 +10,7 @@ import duckdb
 import pyarrow as pa
 
 import strandline as sl
-from strandline._scans.arrays import without_views
+from strandline.scan._arrays import without_views
 
 NUMBERS = {"n": pa.int64()}
 _NAMES = (f"lake{number}" for number in itertools.count())

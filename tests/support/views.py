@@ -6,8 +6,8 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 import strandline as sl
-from strandline._views.live_query import LiveQuery
-from strandline._views.runner import Steps
+from strandline.view._live_query import LiveQuery
+from strandline.view._runner import Steps
 
 
 def put(cluster: sl.Cluster, topic: str, rows: Mapping[Any, Any], **options: Any) -> None:

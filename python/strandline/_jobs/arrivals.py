@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:

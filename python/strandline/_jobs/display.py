@@ -17,7 +17,7 @@ SHOWN_ROWS = 10
 def newest_rows(table: pa.Table) -> pa.Table:
     """Return a copy of the last rows of a table, which does not keep the memory of the others."""
     # Not every job loads pyarrow.
-    from strandline._arrow import integers
+    from strandline._base.arrow import integers
 
     first = max(0, table.num_rows - SHOWN_ROWS)
     return table.take(integers(range(first, table.num_rows))) if table.num_rows else table

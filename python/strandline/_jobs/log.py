@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from strandline import errors
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.display import printable
 from strandline._jobs.origins import topic_id

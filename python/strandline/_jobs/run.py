@@ -10,8 +10,8 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Any, Generic
 
-from strandline._arguments import convert
-from strandline._clock import monotonic
+from strandline._base.arguments import convert
+from strandline._base.clock import monotonic
 from strandline._jobs.display import html_table
 from strandline._jobs.runner import StatusT
 from strandline.errors import ClosedError

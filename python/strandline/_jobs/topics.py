@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from strandline import errors
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from strandline._optional import needs
+from strandline._base.optional import needs
 from strandline._schemas import columns, kinds, texts
 
 if TYPE_CHECKING:

@@ -17,8 +17,7 @@ from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from strandline._optional import imported, needs
-from strandline._scans import reading
+from strandline._base.optional import imported, needs
 from strandline._sending.declared import suggestion
 from strandline._sending.duck import wrong_exports
 from strandline._sending.keys import check_key, check_key_cells, warn_of_whole_floats, warn_of_widened_keys
@@ -39,7 +38,7 @@ from strandline._sending.objects import (
     with_more_digits,
 )
 from strandline._strandline import _json_texts
-from strandline.scan import Scan
+from strandline.scan import Scan, _reading as reading
 
 if TYPE_CHECKING:
     import pandas
@@ -270,7 +269,7 @@ def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
     """Apply `with_more_digits` at any depth."""
     import pyarrow as pa
 
-    from strandline._scans.arrays import replaced
+    from strandline.scan._arrays import replaced
 
     return replaced(pa.table({"": column}), pa.types.is_decimal128, with_more_digits)[0].combine_chunks()
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Any
 
-from strandline._optional import imported
+from strandline._base.optional import imported
 
 # pyarrow imports this many levels of nested columns.
 _LEVELS = 64

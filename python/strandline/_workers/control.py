@@ -20,8 +20,8 @@ from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from strandline._clock import monotonic
-from strandline._system import after_fork
+from strandline._base.clock import monotonic
+from strandline._base.system import after_fork
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator

@@ -13,7 +13,7 @@ from collections import deque
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import WrongHandler, await_for, check, wait_for
 from strandline._workers.schedule import M, Schedule

@@ -11,7 +11,7 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._clock import monotonic
+from strandline._base.clock import monotonic
 from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, listed

@@ -7,7 +7,7 @@ import signal
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic
 
-from strandline._progress import counted
+from strandline._base.progress import counted
 from strandline._strandline import _at_exit
 from strandline._workers.control import Supervisor, _Termination, complete, terminable
 from strandline._workers.dead_letters import DeadLetters

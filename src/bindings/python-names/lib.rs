@@ -50,9 +50,9 @@ macro_rules! names {
 }
 
 names! {
-    advice = "strandline._advice": missing;
-    arguments = "strandline._arguments": ArgumentError;
-    closing = "strandline._closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
+    advice = "strandline._base.advice": missing;
+    arguments = "strandline._base.arguments": ArgumentError;
+    closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
         watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
@@ -63,21 +63,21 @@ names! {
     frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
     hits = "strandline.hits": _find;
-    html = "strandline._html": cluster, console, message, topic;
-    latest = "strandline._scans.latest": latest;
-    loops = "strandline._workers.loops": Loop, advise, warn;
+    html = "strandline._base.html": cluster, console, message, topic;
+    latest = "strandline.scan._latest": latest;
+    loops = "strandline.queue._loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;
     mirror = "strandline.mirror": Mirror, MirrorError;
     reduction = "strandline._sending.reduction": plain;
     pipeline = "strandline.pipeline": Pipeline;
     postgres = "strandline.postgres": Capture, Sink;
     process = "strandline._workers.process": process, process_later;
-    progress = "strandline._progress": of_moves;
+    progress = "strandline._base.progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
     schemas = "strandline._schemas": declaration, for_scan;
     scan = "strandline.scan": Committed, Scan, _left_out;
-    sql = "strandline._scans.sql": of_command, sql;
+    sql = "strandline._sql.query": of_command, sql;
     stream = "strandline.stream": Stream;
     types = "strandline.types": Acl, BrokerInfo, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
         DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,

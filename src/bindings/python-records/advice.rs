@@ -11,7 +11,7 @@ use crate::delivery::Delivery;
 use crate::message::Message;
 use crate::producer::Producer;
 
-/// Returns the error for a name that a class lacks; `python/strandline/_advice.py` has the texts.
+/// Returns the error for a name that a class lacks; `python/strandline/_base/advice.py` has the texts.
 pub fn missing(py: Python<'_>, class: &str, name: &str) -> PyResult<()> {
     let text: String = names::advice::missing.call(py, (class, name))?.extract()?;
     Err(PyAttributeError::new_err(text))

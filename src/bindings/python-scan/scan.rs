@@ -1,6 +1,6 @@
 //! A topic as a table: the arguments of `Topic.scan`, and the streams for Arrow's PyCapsule interface.
 //!
-//! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan.py`) and handles pyarrow, pandas,
+//! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan/__init__.py`) and handles pyarrow, pandas,
 //! polars and DuckDB. This module is its native part.
 
 use std::collections::{BTreeMap, HashMap};

@@ -22,7 +22,7 @@ const EMPTY: &str = "strandline.empty";
 /// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
 const DICTS: &str = "strandline.dicts";
 /// The key in the metadata of a pipeline's column, with the name of the argument that declares its schema.
-/// `python/strandline/_pipelines/outputs.py` sets it and the next two.
+/// `python/strandline/pipeline/_outputs.py` sets it and the next two.
 const RESULT: &str = "strandline.result";
 /// The key in the metadata of a pipeline's column that may have the type null from a part of an input.
 pub(crate) const PLACEHOLDER: &str = "strandline.placeholder";

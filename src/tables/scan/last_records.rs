@@ -2,7 +2,7 @@
 //!
 //! In a partition the last record counts. If a key is in several partitions, the newest timestamp among their last records
 //! decides, and then the greater partition. A tombstone removes its key, and records without a key are left out.
-//! `python/strandline/_scans/last_rows.py` applies the same rule to the decoded rows of a pipeline.
+//! `python/strandline/scan/_last_rows.py` applies the same rule to the decoded rows of a pipeline.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};

@@ -25,7 +25,7 @@ use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, Inferred};
 
-/// Why a value may lack a column of the table that was sent. `python/strandline/_scans/hints.py` has the same sentence.
+/// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
 pub const MOVED_COLUMNS: &str = "A column that was sent as key= or timestamp= is the column key or timestamp, and is in the \
                                  value only with keep=True";
 

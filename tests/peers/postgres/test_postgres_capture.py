@@ -9,8 +9,8 @@ import pytest
 import strandline as sl
 from strandline._jobs import service
 from strandline._jobs.run import Run
-from strandline._postgres import capture, events, replication, session
-from strandline._postgres.steps import Steps
+from strandline.postgres import _capture as capture, _events as events, _replication as replication, _session as session
+from strandline.postgres._steps import Steps
 from support.captures import Case
 from support.waiting import until
 

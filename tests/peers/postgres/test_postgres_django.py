@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from strandline._postgres import session
+from strandline.postgres import _session as session
 from support.captures import Case, Replay
 from support.postgres import PASSWORD
 from support.waiting import until

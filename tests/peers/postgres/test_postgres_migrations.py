@@ -10,8 +10,16 @@ import psycopg
 import pytest
 
 import strandline as sl
-from strandline._postgres import events, pieces, reads, replication, rowfile, session, source
-from strandline._postgres.reads import Read
+from strandline.postgres import (
+    _events as events,
+    _pieces as pieces,
+    _reads as reads,
+    _replication as replication,
+    _rowfile as rowfile,
+    _session as session,
+    _source as source,
+)
+from strandline.postgres._reads import Read
 from support.captures import Case
 from support.postgres import Invisible
 from support.waiting import until

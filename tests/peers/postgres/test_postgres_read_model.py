@@ -15,7 +15,14 @@ from typing import Any
 import psycopg
 import pytest
 
-from strandline._postgres import events, pieces, reads, replication, rowfile, session
+from strandline.postgres import (
+    _events as events,
+    _pieces as pieces,
+    _reads as reads,
+    _replication as replication,
+    _rowfile as rowfile,
+    _session as session,
+)
 from support import soak
 from support.captures import Case, Replay, without_nulls
 from support.postgres import Database, Invisible

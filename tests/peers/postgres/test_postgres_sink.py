@@ -14,7 +14,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.run import Run
-from strandline._postgres import rows, sink, target
+from strandline.postgres import _rows as rows, _sink as sink, _target as target
 from support.postgres import PASSWORD, Database
 from support.waiting import until
 

@@ -10,8 +10,8 @@ import duckdb
 import pytest
 
 import strandline as sl
-from strandline._postgres import rowfile
-from strandline._scans import job_tables
+from strandline._sql import job_tables
+from strandline.postgres import _rowfile as rowfile
 from support.captures import Case
 from support.waiting import until
 

@@ -22,7 +22,7 @@ import pytest
 
 import strandline as sl
 from strandline import _strandline, errors
-from strandline._arguments import convert
+from strandline._base.arguments import convert
 from support import ROOT
 from support.backups import run
 

@@ -76,13 +76,13 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a
     # subclass of a named tuple.
     allowed = tmp_path / "allowed"
-    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_\w+\.\w+\.pa|_views\.stored\._types"
-    names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
+    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|\w+\.\w+\.pa|_sql\.view_tables\._types"
+    names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
-    names += r"|_workers\.loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"
-    names += r"|_explore\.clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
+    names += r"|queue\._loops\._steps|scan\._dask_frame\._is_unparsable|pipeline\._sql\.parsed"
+    names += r"|explore\._clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
     # psycopg's own overloads.
-    names += r"|_postgres\.database\.Connection\.cursor"
+    names += r"|postgres\._database\.Connection\.cursor"
     allowed.write_text(rf"strandline\.({names})")
     # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"

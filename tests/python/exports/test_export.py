@@ -16,7 +16,7 @@ import pyarrow.dataset
 import pytest
 
 import strandline as sl
-from strandline._exports import files as export_files
+from strandline.export import _files as export_files
 from support.lakes import Lake
 from support.pipelines import CrashError, settle
 from support.waiting import until
@@ -200,9 +200,9 @@ def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: p
     with lake.export(every="1h").start() as live:
         until("it has seen the records", lambda: live.status().lag == 4)
         assert lake.paths() == []
-        monkeypatch.setattr("strandline._exports.reader.BATCH_ROWS", 3)
-        monkeypatch.setattr("strandline._exports.reader.STEP_BYTES", 1)
-        monkeypatch.setattr("strandline._exports.runner.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
+        monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline.export._runner.STEP_BYTES", 1)
         until("it has written them", lambda: live.status().written == 4)
     assert len(lake.paths()) == 2
     monkeypatch.undo()

@@ -9,10 +9,10 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._exports.delta import DeltaTarget
-from strandline._exports.files import LocalFiles
-from strandline._exports.parquet import ParquetTarget
 from strandline._jobs.log import StateLog
+from strandline.export._delta import DeltaTarget
+from strandline.export._files import LocalFiles
+from strandline.export._parquet import ParquetTarget
 from support.lakes import Lake
 from support.pipelines import CrashError
 from support.soak import TIMES
@@ -47,10 +47,10 @@ def test_crashes_before_and_after_each_commit_and_file(lake: Lake, monkeypatch: 
 
     for owner, name in [(StateLog, "commit"), (LocalFiles, "put"), (DeltaTarget, "write")]:
         crash_around(owner, name)
-    monkeypatch.setattr("strandline._exports.reader.BATCH_ROWS", 3)
+    monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
     for turn in range(12):
         lake.send([*sales(range(6 * turn, 6 * turn + 6)), {"n": f"misfit {turn}"}])
-        monkeypatch.setattr("strandline._exports.reader.STEP_BYTES", chance.choice([1, 1 << 20]))
+        monkeypatch.setattr("strandline.export._reader.STEP_BYTES", chance.choice([1, 1 << 20]))
         with suppress(CrashError):
             lake.run(**BY_SHOP, errors="reject")
     monkeypatch.undo()

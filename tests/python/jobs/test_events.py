@@ -15,8 +15,7 @@ import pytest
 import strandline as sl
 from support import jobs
 from support.brokers import strandline_binary
-from support.postgres import Postgres
-from support.postgres import postgres as run_postgres
+from support.postgres import Postgres, postgres as run_postgres
 from support.waiting import until
 
 

@@ -1,4 +1,4 @@
-"""A job loads only the libraries that it uses. `strandline._arrow` says how pyarrow is kept from loading pandas."""
+"""A job loads only the libraries that it uses. `strandline._base.arrow` keeps pyarrow from loading pandas."""
 
 import subprocess
 import sys

@@ -11,9 +11,9 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.runner import Runner
-from strandline._pipelines.sql import parsed
-from strandline._pipelines.writer import StepWriter
+from strandline.pipeline._runner import Runner
+from strandline.pipeline._sql import parsed
+from strandline.pipeline._writer import StepWriter
 from strandline.types import Acl
 from support.pipelines import TIMES, pipeline, run, send, written
 from support.waiting import until

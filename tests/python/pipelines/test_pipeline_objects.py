@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.fields import concat
+from strandline.pipeline._fields import concat
 from support.pipelines import pipeline, written
 from support.random_json import plain
 

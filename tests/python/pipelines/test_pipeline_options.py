@@ -12,7 +12,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs import service
-from strandline._pipelines.times import parse_times
+from strandline.pipeline._times import parse_times
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 

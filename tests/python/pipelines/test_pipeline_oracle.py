@@ -16,9 +16,9 @@ import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
-from strandline._pipelines.runner import Runner
-from strandline._pipelines.steps import Steps
-from strandline._pipelines.writer import StepWriter
+from strandline.pipeline._runner import Runner
+from strandline.pipeline._steps import Steps
+from strandline.pipeline._writer import StepWriter
 from support.pipelines import CrashError, settle
 from support.soak import TIMES
 from support.waiting import until

@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.fields import concat
-from strandline._pipelines.tables import KeptTable
+from strandline.pipeline._fields import concat
+from strandline.pipeline._tables import KeptTable
 from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
 

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.writer import StepWriter
+from strandline.pipeline._writer import StepWriter
 from support.pipelines import TIMES, CrashError, copy, pipeline, run, send, settle, written
 from support.waiting import until
 

@@ -14,10 +14,10 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._pipelines.keyed import KeyedRows
-from strandline._pipelines.lanes import KEY, TIME, TOMBSTONE
-from strandline._pipelines.runner import Runner
-from strandline._pipelines.writer import StepWriter
+from strandline.pipeline._keyed import KeyedRows
+from strandline.pipeline._lanes import KEY, TIME, TOMBSTONE
+from strandline.pipeline._runner import Runner
+from strandline.pipeline._writer import StepWriter
 from support.pipelines import pipeline, send, written
 
 TOTAL = {"user": pa.string(), "n": pa.int64()}
@@ -269,7 +269,7 @@ def test_a_chain_takes_the_watermark_of_sessions_and_overlapping_windows(own: sl
 
 
 def test_overlapping_windows_are_the_same_in_small_calls(own: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline._pipelines.windows.MAX_COPIES", 4)
+    monkeypatch.setattr("strandline.pipeline._windows.MAX_COPIES", 4)
     send(own, [-1, 0, 1000, 1001, 9000], topic="a")
     query = """SELECT epoch_ms(windows.window_end) AS e, count(ts) AS n
                FROM windows LEFT JOIN a USING (window_start) GROUP BY e ORDER BY e"""

@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import strandline as sl
-from strandline._scans import reading
+from strandline.scan import _reading as reading
 from support.schemas import seeds
 
 pytestmark = pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")

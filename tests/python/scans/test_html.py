@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 import strandline as sl
-from strandline._html import sparkline
+from strandline._base.html import sparkline
 from strandline.types import TimeSpan
 
 
@@ -188,7 +188,7 @@ def test_a_sparkline_shows_every_span_with_records() -> None:
 
 
 def test_a_repr_gives_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline._html.PATIENCE", 0.2)
+    monkeypatch.setattr("strandline._base.html.PATIENCE", 0.2)
     # This server accepts connections and never responds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         client = sl.connect(f"127.0.0.1:{silent.getsockname()[1]}")

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._scans import reading
+from strandline.scan import _reading as reading
 
 DAY = 1_767_225_600_000
 
@@ -95,7 +95,7 @@ def test_a_limit_stops_the_reading_of_a_streamed_topic(
 ENDLESS = """
 import os, signal, threading
 import pyarrow as pa, strandline as sl
-from strandline._scans import reading
+from strandline.scan import _reading as reading
 
 cluster = sl.Cluster()
 with cluster.producer() as producer:

@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import strandline as sl
-from strandline._scans.bounds import narrow, of_polars, of_pyarrow
+from strandline.scan._bounds import narrow, of_polars, of_pyarrow
 
 T0 = 1_357_000_000_000
 LONG = "a value that is longer than a view holds by itself"

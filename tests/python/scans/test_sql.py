@@ -13,8 +13,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._scans import latest, reading
 from strandline.errors import UnknownTopicOrPartitionError
+from strandline.scan import _latest as latest, _reading as reading
 
 DAY = 1_767_225_600_000
 JOIN = 'SELECT country, sum(amount + fee) FROM orders JOIN "shop.fees-v1" USING (id) JOIN latest.customers c ON c.key = customer GROUP BY ALL ORDER BY ALL'  # noqa: E501

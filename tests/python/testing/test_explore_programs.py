@@ -254,7 +254,7 @@ def test_offsets_that_stay_behind_do_not_make_a_program_stuck(has_new_group: boo
 
 def breaks_the_tracer(run: Run) -> None:
     if shop.saved(run):
-        sys.modules["strandline._explore.tracer"].MOST_WITH_RECORD = None
+        sys.modules["strandline.explore._tracer"].MOST_WITH_RECORD = None
     skips_duplicates(run, True)
 
 

@@ -11,12 +11,11 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._explore import comparison, judge, search
-from strandline._explore.schedule import KINDS, Commit, Fault, Line, Nth, for_one_instance, name_of, parse
-from strandline._explore.server import takes_run
-from strandline._explore.story import Step, of_requests, story
-from strandline._explore.traffic import EXPLORER, Input, Traffic
-from strandline.explore import Run, explore
+from strandline.explore import Run, _comparison as comparison, _judge as judge, _search as search, explore
+from strandline.explore._schedule import KINDS, Commit, Fault, Line, Nth, for_one_instance, name_of, parse
+from strandline.explore._server import takes_run
+from strandline.explore._story import Step, of_requests, story
+from strandline.explore._traffic import EXPLORER, Input, Traffic
 from strandline.requests import Request
 
 

@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs import service
-from strandline._views.pace import Pace
+from strandline.view._pace import Pace
 from support.brokers import strandline_binary
 from support.views import put, rows, stepped
 from support.waiting import until

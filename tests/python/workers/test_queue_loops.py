@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._workers import loops
+from strandline.queue import _loops as loops
 
 from .helpers import WAIT, fail, fill, queue_of
 

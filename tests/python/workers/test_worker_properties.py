@@ -16,12 +16,12 @@ from types import FrameType
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, Phase, settings
-from hypothesis import strategies as st
+from hypothesis import HealthCheck, Phase, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 import strandline as sl
-from strandline._workers import jobs, ledger, pool
+from strandline._workers import ledger, pool
+from strandline.queue import _runner as jobs
 from support.soak import IS_SOAK, TIMES
 
 PACKAGE = str(Path(sl.__file__).parent)

@@ -8,7 +8,7 @@
 //! | ends for an unknown reason | set aside | set aside, with a warning |
 //!
 //! A job that is set aside is released, unless the program decides about it in time. Only the implicit loop needs to know
-//! why it has ended, which `python/strandline/_workers/loops.py` finds out.
+//! why it has ended, which `python/strandline/queue/_loops.py` finds out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

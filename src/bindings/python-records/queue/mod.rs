@@ -1,7 +1,7 @@
 //! The native part of queues: the jobs of a share group, one by one.
 //!
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
-//! (`python/strandline/queue.py`).
+//! (`python/strandline/queue/__init__.py`).
 
 mod job;
 mod loops;

@@ -1,0 +1,358 @@
+"""HTML for notebooks: clusters, topics, scans, groups and messages as a sentence and a small table.
+
+All external data (names, keys and values) is escaped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from functools import partial
+from html import escape
+from threading import Thread
+from typing import TYPE_CHECKING, Literal, TypeVar
+
+from strandline.errors import KafkaError, RequestTimedOutError
+from strandline.scan import _preview as preview
+
+if TYPE_CHECKING:
+    from strandline._strandline import Admin, Client, Cluster, Console, Message, NativeScan, Topic
+    from strandline.group import Group, Lag
+    from strandline.types import (
+        Diagnosis,
+        GroupDescription,
+        PartitionStatus,
+        TimeSpan,
+        TopicDescription,
+        TopicStatus,
+    )
+
+_T = TypeVar("_T")
+
+# How long a request for a notebook's output may take, in seconds.
+PATIENCE = 5.0
+# The largest number of rows in a table.
+_ROWS = 20
+# The number of rows that a topic or a scan shows of itself.
+_FIRST = 5
+
+
+# The bars of a sparkline by height; an empty interval has none.
+_BARS = "▁▂▃▄▅▆▇█"
+# About how many bytes of a key or a value are shown.
+_BYTES = 200
+
+
+def in_time(ask: Callable[[], _T]) -> _T:
+    """Call `ask` with a time limit that suits a notebook; raise what `ask` raises.
+
+    The clients' calls wait for a minute if no broker answers. The thread that waits for such a call continues until it
+    ends.
+    """
+    answer: Future[_T] = Future()
+
+    def work() -> None:
+        try:
+            answer.set_result(ask())
+        except BaseException as error:
+            answer.set_exception(error)
+
+    Thread(target=work, name="strandline-look", daemon=True).start()
+    if not wait([answer], PATIENCE).done:
+        raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
+    return answer.result()
+
+
+def _page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
+    rows = list(rows)
+    content = f"<div>{escape(sentence)}</div>" + (f"<div>{escape(note)}</div>" if note else "")
+    if not rows:
+        return content
+    more = f"<div>and {len(rows) - _ROWS:,} more</div>" if len(rows) > _ROWS else ""
+    return f"{content}{_table(heads, rows[:_ROWS])}{more}"
+
+
+def _table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    lines = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
+    lines += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
+    return f"<table>{''.join(f'<tr>{row}</tr>' for row in lines)}</table>"
+
+
+def _text(cell: object) -> str:
+    return f"{cell:,}" if isinstance(cell, int) and not isinstance(cell, bool) else str(cell)
+
+
+def _size(size: int) -> str:
+    if size < 1000:
+        return f"{size} bytes"
+    value, unit = size / 1000, "kB"
+    for larger in ("MB", "GB", "TB"):
+        if value < 999.95:
+            break
+        value, unit = value / 1000, larger
+    return f"{value:.1f} {unit}"
+
+
+def sparkline(spans: Sequence[TimeSpan]) -> str:
+    """Draw the number of records over time, as a line of text between the first and the last time."""
+    if not spans:
+        return ""
+    most = max(span.records for span in spans) or 1
+    # Even the smallest number of records gets a visible bar.
+    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // most)] if span.records else " " for span in spans)
+    first, last = (f"{moment:%Y-%m-%d %H:%M:%S}" for moment in (spans[0].start, spans[-1].end))
+    return f"{first} |{''.join(bars)}| {last}"
+
+
+def cluster(cluster: Cluster | Client) -> str:
+    """Show a cluster's topics, with their partitions, records and sizes."""
+    try:
+        rows = in_time(lambda: _topics(cluster.admin()))
+    except KafkaError:
+        return _page(repr(cluster), (), ())
+    return _page(repr(cluster), ("topic", "partitions", "records", "size"), rows)
+
+
+def _topics(admin: Admin) -> list[tuple[object, ...]]:
+    topics = admin.describe_topics()
+    sizes = _sizes(admin, topics)
+    shown = topics[:_ROWS]
+    names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
+    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
+    counts: dict[str, int] = {}
+    for name, records in admin.count_records({name: (starts[name], end) for name, end in ends.items()}).items():
+        counts[name.topic] = counts.get(name.topic, 0) + records
+    rows: list[tuple[object, ...]] = [
+        (
+            topic.name,
+            len(topic.partitions),
+            counts.get(topic.name, 0),
+            _size(sum(sizes.get((topic.name, known.partition), 0) for known in topic.partitions)),
+        )
+        for topic in shown
+    ]
+    # The other topics are only counted.
+    return rows + [()] * (len(topics) - len(shown))
+
+
+def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int]:
+    """Return the size in bytes of each partition's leader replica."""
+    leaders = {(topic.name, known.partition): known.leader for topic in topics for known in topic.partitions}
+    return {
+        (replica.topic, replica.partition): replica.size
+        for log_dir in admin.describe_log_dirs()
+        for replica in log_dir.replicas
+        if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
+    }
+
+
+def topic(topic: Topic, admin: Admin) -> str:
+    """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
+    try:
+        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(topic.records_over_time(24))))
+    except KafkaError:
+        return _page(repr(topic), (), ())
+    partitions = _page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
+    return (
+        partitions + cells(lambda: preview.cells(topic.scan()._native, _FIRST))
+        if any(row[3] for row in rows)
+        else partitions
+    )
+
+
+def cells(read: Callable[[], preview.Cells]) -> str:
+    """Show rows below the types of their columns, or why they cannot be read."""
+    try:
+        heads, rows, note = in_time(read)
+    except (KafkaError, ImportError, ValueError) as error:
+        return f"<p>{escape(str(error))}</p>"
+    return _table(heads, rows) + (f"<p>{escape(note)}</p>" if note else "")
+
+
+def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
+    [described] = admin.describe_topics([topic.name])
+    starts, ends = topic.earliest_offsets(), topic.latest_offsets()
+    # Partitions may be added between the requests.
+    ranges = enumerate(zip(starts, ends, strict=False))
+    counted = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
+    counts = {name.partition: records for name, records in counted.items()}
+    sizes = _sizes(admin, [described])
+    return [
+        (
+            known.partition,
+            start,
+            end,
+            counts[known.partition],
+            _size(sizes.get((described.name, known.partition), 0)),
+            known.leader,
+            ", ".join(map(str, known.isr)),
+        )
+        for known, start, end in zip(described.partitions, starts, ends, strict=False)
+    ]
+
+
+_STATUS = ("partition", "leader", "epoch", "replicas", "in sync", "from", "to", "behind")
+
+
+def status(status: TopicStatus) -> str:
+    """Show the replicas of each partition of a topic, and their lag."""
+    return _page(_status_sentence(status), _STATUS, map(_status_row, status.partitions))
+
+
+def status_text(status: TopicStatus) -> str:
+    """Return the same table as lines of text."""
+    rows = [_STATUS, *(tuple(map(_text, _status_row(known))) for known in status.partitions[:_ROWS])]
+    widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
+    lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
+    more = [f"and {len(status.partitions) - _ROWS:,} more"] if len(status.partitions) > _ROWS else []
+    return "\n  ".join([_status_sentence(status), *lines, *more])
+
+
+def _status_sentence(status: TopicStatus) -> str:
+    count = len(status.partitions)
+    replicas = max((len(known.replicas) for known in status.partitions), default=0)
+    late = sum(not known.in_sync for known in status.partitions)
+    alone = sum(known.leader is None for known in status.partitions)
+    content = f"{late} of them not in sync" if late else "in sync"
+    lost = f", {alone} without a leader" if alone else ""
+    return (
+        f"Topic '{status.name}': {count} partition{'' if count == 1 else 's'}, replication {replicas}, {content}{lost}"
+    )
+
+
+def _status_row(known: PartitionStatus) -> tuple[object, ...]:
+    behind = (
+        f"{broker}: {'unknown' if lag is None else _text(lag)}"
+        for broker, lag in known.lag.items()
+        if lag != 0 and broker != known.leader
+    )
+    return (
+        known.partition,
+        _or_none(known.leader),
+        _or_none(known.leader_epoch),
+        ", ".join(map(str, known.replicas)),
+        ", ".join(map(str, known.isr)),
+        _or_none(known.earliest_offset),
+        _or_none(known.latest_offset),
+        ", ".join(behind),
+    )
+
+
+def _or_none(number: int | None) -> object:
+    return "none" if number is None else number
+
+
+def diagnosis(diagnosis: Diagnosis) -> str:
+    """Show the findings about a cluster."""
+    problems = sum(finding.severity == "problem" for finding in diagnosis.findings)
+    sentence = f"{problems or 'No'} problem{'' if problems == 1 else 's'} found"
+    return _page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
+
+
+def scan(sentence: str, scan: NativeScan) -> str:
+    """Show the offsets of a scan in each partition, and its first rows."""
+    rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
+    return _page(sentence, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
+
+
+def records(scan: NativeScan, rows: int) -> str:
+    """Show the first rows of a scan."""
+    return cells(lambda: preview.cells(scan, rows))
+
+
+def group(group: GroupDescription) -> str:
+    """Show a group's members, and their partitions."""
+    count = len(group.members)
+    sentence = f"Group '{group.group_id}': {group.state}, {count} member{'' if count == 1 else 's'}"
+    rows = [
+        (member.client_id, member.client_host, len(member.assignment), _partitions(member.assignment))
+        for member in group.members
+    ]
+    return _page(sentence, ("client", "host", "partitions", "which"), rows)
+
+
+def group_lag(group: Group) -> str:
+    """Show a group's committed offset, lag and member for each partition."""
+    try:
+        described, lag, jobs = in_time(group._look)
+    except KafkaError as error:
+        return _page(f"Group '{group.group_id}': {error}", (), ())
+    sentence = group._sentence(described, lag, jobs)
+    if jobs is not None:
+        counts = [
+            (*name, *_place(lag[name]), *("" if n is None else n for n in jobs[name][2:])) for name in sorted(jobs)
+        ]
+        return _page(sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
+    members = described.members
+    readers = {name: member.client_id for member in members for name in member.assignment}
+    rows = [
+        (name.topic, name.partition, *_place(lag.get(name)), readers.get(name, "")) for name in sorted({*lag, *readers})
+    ]
+    return _page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
+
+
+def _place(lag: Lag | None) -> tuple[object, object, object]:
+    return ("", "", "") if lag is None else (lag.committed, lag.end, lag.records)
+
+
+def console(console: Console) -> str:
+    """Show the console's page in a frame, with a link for notebooks that cannot show it."""
+    url = escape(console.url)
+    frame = f'<iframe src="{url}" title="Strandline console" width="100%" height="640" style="border: 0"></iframe>'
+    return f'{frame}<div><a href="{url}" target="_blank" rel="noopener">{url}</a></div>'
+
+
+def message(message: Message) -> str:
+    """Show the fields of a message; bytes as text if they are valid text."""
+    rows = [("timestamp", _moment(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
+    rows += _decoded(message)
+    rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
+    sentence = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
+    return _page(sentence, ("", ""), rows)
+
+
+def _decoded(message: Message) -> list[tuple[str, str]]:
+    """Return rows for the key and the value as Python objects, if a registry has their schemas."""
+    rows = []
+    headers = {key for key, _ in message.headers}
+    parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
+    for part, data in parts:
+        if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
+            # Other bytes begin with 0 too; they are shown in any case.
+            with suppress(KafkaError, ValueError, OverflowError):
+                text = repr(in_time(partial(message.decode, part)))
+                rows.append((f"decoded {part}", text if len(text) <= _BYTES else text[:_BYTES] + "..."))
+    return rows
+
+
+def _moment(message: Message) -> str:
+    try:
+        moment = message.datetime
+    except (OverflowError, ValueError):
+        # A producer may send any number as a timestamp.
+        return str(message.timestamp)
+    return "none" if moment is None else moment.isoformat(sep=" ", timespec="milliseconds")
+
+
+def _bytes(value: bytes | None) -> str:
+    if value is None:
+        return "null"
+    more = "" if len(value) <= _BYTES else f"... ({_size(len(value))})"
+    shown = value[:_BYTES]
+    try:
+        text = shown.decode()
+    except UnicodeDecodeError as error:
+        # The value may be cut within a character.
+        if not more or error.start < _BYTES - 3:
+            return f"{shown!r}{more}"
+        text = shown[: error.start].decode()
+    readable = all(character.isprintable() or character in "\n\t" for character in text)
+    return f"{text}{more}" if readable else f"{shown!r}{more}"
+
+
+def _partitions(assignment: Sequence[tuple[str, int]]) -> str:
+    by_topic: dict[str, list[str]] = {}
+    for name, partition in assignment:
+        by_topic.setdefault(name, []).append(str(partition))
+    return "; ".join(f"{name} {', '.join(partitions)}" for name, partitions in by_topic.items())

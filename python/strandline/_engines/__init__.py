@@ -1,1 +1,0 @@
-"""Scans as sources of Dask, Ray and Spark. Each module is imported only when its engine is used."""

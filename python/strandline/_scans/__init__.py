@@ -1,1 +1,0 @@
-"""Reading a scan, and handing it to pyarrow, pandas, polars and Parquet."""

@@ -1,0 +1,169 @@
+"""The tables of a capture under the name `CAPTURE.TABLE` in SQL. This needs no psycopg.
+
+A value gets the type of its column exactly, or there is an error. A type that SQL lacks stays PostgreSQL's text.
+"""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._sql import capture_state as types
+from strandline._sql.capture_state import Column, columns_of, saved_tables, topic_of
+from strandline._sql.job_tables import JobTable, NotReady
+from strandline.errors import JobError
+from strandline.scan import _latest as latest
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from strandline._sql.capture_state import CaptureState
+    from strandline._sql.syntax import Name
+    from strandline._strandline import NativeScan, Topic
+
+_ARROW_TYPES = {
+    types.BOOLEAN: pa.bool_(),
+    types.SMALLINT: pa.int16(),
+    types.INTEGER: pa.int32(),
+    types.BIGINT: pa.int64(),
+    types.REAL: pa.float32(),
+    types.DOUBLE: pa.float64(),
+    types.BYTEA: pa.binary(),
+    types.INTERVAL: pa.month_day_nano_interval(),
+}
+# DuckDB parses these, because Arrow has no infinite time, no time 24:00, and no type for the others.
+_SQL_TYPES = {
+    types.DATE: "DATE",
+    types.TIME: "TIME",
+    types.TIMETZ: "TIMETZ",
+    types.TIMESTAMP: "TIMESTAMP",
+    types.TIMESTAMPTZ: "TIMESTAMPTZ",
+    types.UUID: "UUID",
+    types.JSON: "JSON",
+    types.JSONB: "JSON",
+}
+# The most digits of a decimal, and those after the point if a `numeric` declares none, or too many in all.
+_DIGITS, _SCALE = 38, 18
+_INTERVAL = re.compile(r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?)?")
+
+
+def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
+    """Return the table `TABLE` or `SCHEMA.TABLE` of a capture, if it has one."""
+    tables = saved_tables(state)
+    if (title := _title_of(job, ".".join(rest), tables)) is None:
+        return None
+    saved = tables[title]
+    if saved["reading"]:
+        advice = 'Ask again when it has finished, as it has after run(until="latest")'
+        raise NotReady(f"capture {job!r} has yet to read table {title}, so its topic may lack rows. {advice}")
+    columns = {column.name: column for column in columns_of(saved["shape"], "kept")}
+    bases = {name: _base_of(column)[0] for name, column in columns.items()}
+    return JobTable(
+        topic=topic_of(job, title),
+        saved_id=saved["topic_id"],
+        ends={int(partition): end for partition, end in saved["ends"].items()},
+        schema=pa.schema([(name, _arrow_type(column)) for name, column in columns.items()]),
+        rows=partial(_rows, f"{job}.{title}", columns),
+        sql_types={name: _SQL_TYPES[kind] for name, kind in bases.items() if kind in _SQL_TYPES},
+    )
+
+
+def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
+    """Return the table that a name means. The exact spelling comes first, and then the schema `public`."""
+    for spelled in (str, str.lower):
+        for prefix in ("", "public."):
+            if found := [it for it in titles if spelled(it) == spelled(prefix + name)]:
+                return _only(job, name, found)
+        if found := [it for it in titles if spelled(it.partition(".")[2]) == spelled(name)]:
+            return _only(job, name, found)
+    return None
+
+
+def _only(job: str, name: str, titles: list[str]) -> str:
+    if len(titles) > 1:
+        names = " or ".join(f"{job}.{title}" for title in titles)
+        raise JobError(f"capture {job!r} has several tables named {name}: write {names}")
+    return titles[0]
+
+
+def _base_of(column: Column) -> list[int]:
+    return column.base or [column.type, column.modifier]
+
+
+def _arrow_type(column: Column) -> pa.DataType:
+    kind, modifier = _base_of(column)
+    if kind != types.NUMERIC:
+        return _ARROW_TYPES.get(kind, pa.string())
+    if modifier < 0:
+        return pa.decimal128(_DIGITS, _SCALE)
+    precision, scale = types.precision_and_scale(modifier)
+    digits = max(precision - scale, 0) + max(scale, 0)
+    if digits > _DIGITS:
+        return pa.decimal128(_DIGITS, min(max(scale, 0), _SCALE))
+    return pa.decimal128(digits, max(scale, 0))
+
+
+def _rows(
+    title: str, columns: dict[str, Column], topic: Topic, records: NativeScan, names: list[str]
+) -> Iterator[pa.RecordBatch]:
+    scan = latest.shaped(
+        topic,
+        records,
+        value_format="debezium",
+        schema=pa.schema([(name, pa.string()) for name in names]),
+        columns={str(at): f"value.{name}" for at, name in enumerate(names)},
+    )
+    reader = scan._native.batches(False)
+    # The records also have the columns that the query does not use.
+    reader.keep_quiet()
+    for batch in map(pa.record_batch, reader):
+        arrays = [_typed(title, columns[name], batch[at].cast(pa.string())) for at, name in enumerate(names)]
+        yield pa.record_batch(arrays, names)
+
+
+def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
+    """Return the values of a column. A domain has PostgreSQL's text where its base type has JSON of its own."""
+    kind, wanted = _base_of(column)[0], _arrow_type(column)
+    try:
+        if kind == types.BOOLEAN:
+            return pc.starts_with(texts, "t")
+        if kind == types.BYTEA:
+            return pa.array(
+                [it if it is None else bytes.fromhex(it.removeprefix("\\x")) for it in texts.to_pylist()], wanted
+            )
+        if kind == types.INTERVAL:
+            return pa.array([it and _interval(it) for it in texts.to_pylist()], wanted)
+        if kind == types.NUMERIC:
+            return _decimals(texts, wanted)
+        if kind in (types.DATE, *types.TIMESTAMPS) and pc.any(pc.ends_with(texts, " BC")).as_py():
+            return pc.replace_substring_regex(texts, r"^(\S+)(.*) BC$", r"\1 (BC)\2")
+        return texts.cast(wanted)
+    except (ValueError, OverflowError) as error:
+        advice = "leave the column out, or read its text from the table's topic"
+        raise JobError(
+            f"column {column.name} of {title} has a value that SQL cannot hold ({error}): {advice}"
+        ) from None
+
+
+def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
+    # Arrow's own check lets some numbers with too many digits overflow.
+    whole = wanted.precision - wanted.scale
+    fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{whole}}})(\.\d{{0,{wanted.scale}}}0*)?$")
+    if misfits := texts.filter(pc.invert(fits)):
+        raise ValueError(f"{misfits[0].as_py():.60} is no DECIMAL({wanted.precision},{wanted.scale})")
+    if (pc.max(pc.binary_length(texts)).as_py() or 0) > _DIGITS:
+        texts = pc.replace_substring_regex(texts, r"(\.\d+?)0+$", r"\1")
+    return texts.cast(wanted)
+
+
+def _interval(text: str) -> tuple[int, int, int]:
+    """Return the months, days and nanoseconds of an interval in ISO 8601."""
+    if (match := _INTERVAL.fullmatch(text)) is None:
+        raise ValueError(f"{text} is no finite interval")
+    years, months, days, hours, minutes, seconds = (Decimal(part or 0) for part in match.groups())
+    return int(12 * years + months), int(days), int((3600 * hours + 60 * minutes + seconds) * 10**9)

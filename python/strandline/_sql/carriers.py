@@ -1,0 +1,37 @@
+"""The types in which the columns of a result are stored.
+
+A *carrier* is a type of DuckDB that Arrow and JSON hold exactly, and from which a cast restores the column's own type.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from strandline._sql.job_tables import quoted
+
+_INTEGERS = ("tinyint", "smallint", "integer", "bigint", "utinyint", "usmallint", "uinteger", "ubigint")
+_TIMES = ("date", "time", "timestamp", "timestamp with time zone", "timestamp_s", "timestamp_ms", "timestamp_ns")
+_AS_THEY_ARE = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_TIMES}
+# The text of such a value does not say which type it has.
+_REFUSED = ("union", "variant")
+
+
+def carrier_of(column: str, kind: Any) -> str:
+    """Return the carrier of a type, as SQL. Intervals, UUIDs, enums and all other rare types are carried as text."""
+    if kind.id in _AS_THEY_ARE:
+        return str(kind)
+    if kind.id == "hugeint":
+        return "DECIMAL(38,0)"
+    if kind.id in ("list", "array"):
+        return f"{carrier_of(column, kind.children[0][1])}[]"
+    if kind.id == "map":
+        key, value = (carrier_of(column, child) for _, child in kind.children)
+        return f"MAP({key}, {value})"
+    if kind.id in ("struct", "tuple"):
+        fields = []
+        for number, (name, child) in enumerate(kind.children, 1):
+            fields.append(f"{quoted(name or f'element{number}')} {carrier_of(column, child)}")
+        return f"STRUCT({', '.join(fields)})"
+    if kind.id in _REFUSED:
+        raise ValueError(f"column {column!r} has the type {kind}, which cannot be stored: cast it to another type")
+    return "VARCHAR"

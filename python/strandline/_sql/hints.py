@@ -1,0 +1,161 @@
+"""The warning for a query that compares times as text, and the advice for one that lacks a column or a type."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from strandline._sql import syntax
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from strandline._strandline import NativeScan
+
+# `src/tables/scan/schema.rs` has the same sentence.
+MOVED_COLUMNS = (
+    "A column that was sent as key= or timestamp= is the column key or timestamp, "
+    "and is in the value only with keep=True"
+)
+_WITHOUT_FIELDS = {
+    "binary": "is read as bytes: it is empty, has values of several formats, has one that its schema cannot decode, "
+    'or needs the address of its schema registry. Name its value_format, with errors="null" for the other values',
+    "text": "is read as text, because not all of its values are JSON objects: "
+    'value_format="json" with errors="null" reads the fields of those that are',
+}
+_COMPARING = ("=", "==", "!=", "<>", "<", "<=", ">", ">=")
+_SELECTING = ("select", "from", "with")
+# A name in lower case: a column, after its table or before its fields.
+Name = syntax.Name
+# The positions of the subqueries around a token.
+_Scope = tuple[int, ...]
+
+
+def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
+    """Warn of each column of these scans that has times as text, and that a query compares with a constant text."""
+    values = params.values() if isinstance(params, Mapping) else params or ()
+    compared = compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
+    for scan in scans:
+        for column in unparsed_dates(scan, compared):
+            warnings.warn(compared_as_text(column, scan.topic), stacklevel=3)
+
+
+def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -> set[Name]:
+    """Return the columns that a query compares with a constant text, also through an alias, `min` or `max`.
+
+    It reads tokens, because statements such as COPY have no syntax tree.
+    """
+    terms = _terms(duckdb, query, has_text_params)
+    compared: list[tuple[Name, _Scope]] = []
+    aliases: list[tuple[str, Name | None, _Scope]] = []
+    for at, (term, scope) in enumerate(terms):
+        before = [it for it, _ in terms[max(0, at - 2) : at]][::-1]
+        after = [it for it, _ in terms[at + 1 : at + 5] if it != ("not",)]
+        match term, before, after:
+            case ("as",), [source, *outer], [(alias,), *_]:
+                is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
+                aliases.append((alias, (*source,) if is_column else None, scope))
+            case _, ["::", *_], _:
+                pass
+            case _, _, ["::", *_]:
+                pass
+            case tuple(), [operator, "'"], _ if operator in _COMPARING:
+                compared.append(((*term,), scope))
+            case tuple(), _, [operator, "'", *rest] if operator in (*_COMPARING, ("between",)) and rest[:1] != ["::"]:
+                compared.append(((*term,), scope))
+            case tuple(), _, [("in",), "(", "'", *_]:
+                compared.append(((*term,), scope))
+    return {source for name, scope in compared for source in _sources(name, scope, aliases)}
+
+
+def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _Scope]]) -> Iterator[Name]:
+    """Yield the columns that a name may mean. An alias in another subquery replaces the column of its name."""
+    own = [it for it in aliases if it[0] == name[-1]]
+    if all(scope[: len(its_scope)] == its_scope for _, _, its_scope in own):
+        yield name
+    others = [it for it in aliases if it[0] != name[-1]]
+    for _, source, its_scope in own:
+        if source is not None:
+            yield from _sources(source, its_scope, others)
+
+
+def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | str, _Scope]]:
+    """Return the names and the signs of a query, each with its subquery. `min(day)` and `max(day)` are their column."""
+    terms: list[tuple[Name | str, _Scope]] = []
+    tokens = [*syntax.tokens(duckdb, query)]
+    # The position of each open parenthesis, or `None` if it has no subquery.
+    opened: list[int | None] = []
+    for at, token in enumerate(tokens):
+        scope = tuple(it for it in opened if it is not None)
+        word = token.text.lower()
+        match [it for it, _ in terms[-3:]]:
+            case [*_, tuple() as name, "."] if token.is_word:
+                terms[-2:] = [((*name, word), scope)]
+            case [("min" | "max",), "(", tuple() as name] if word == ")":
+                terms[-3:] = [(name, scope)]
+            case _ if at > 0 and tokens[at - 1].text == "$" and not tokens[at - 1].is_word:
+                # This is the name or the number of a parameter.
+                pass
+            case _ if token.is_word:
+                terms.append(((word,), scope))
+            case _:
+                terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
+        if word == "(" and not token.is_word:
+            is_subquery = at + 1 < len(tokens) and tokens[at + 1].text.lower() in _SELECTING
+            opened.append(at if is_subquery else None)
+        elif word == ")" and not token.is_word and opened:
+            opened.pop()
+    return terms
+
+
+def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
+    """Return the columns of a scan that have one of these names, and times in ISO 8601 as text."""
+    known = {column.lower() for column, content in scan.columns if content in ("field", "path")}
+    own = [name for name in names if not known.isdisjoint(name)]
+    found = []
+    for path in scan.unparsed_dates() if own else ():
+        lowered = tuple(part.lower() for part in path)
+        if any(name[-len(path) :] == lowered for name in own):
+            found.append(".".join(path))
+    return found
+
+
+def compared_as_text(column: str, topic: str) -> str:
+    """Return the warning about a column that `unparsed_dates` has found among the compared ones."""
+    return (
+        f"{column} of topic {topic} has times as text, so the query compares their letters: "
+        "read it with parse_dates=True, or cast it in the query"
+    )
+
+
+def for_binding(
+    duckdb: Any, query: str, read: syntax.Reads, scans: list[NativeScan], of_auto: list[NativeScan]
+) -> Iterator[str]:
+    """Yield what may explain why DuckDB finds no column or no function for a query on these scans.
+
+    `of_auto` has those whose values have the format that "auto" has chosen.
+    """
+    names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
+    for scan in of_auto:
+        if reason := _WITHOUT_FIELDS.get(scan.formats[1]):
+            yield f"Topic {scan.topic} {reason}"
+    for scan in scans:
+        for column in unparsed_dates(scan, names):
+            yield f"{column} of topic {scan.topic} has times as text: parse_dates=True makes it a date or a timestamp"
+    has_fields = any(content == "field" for scan in scans for _, content in scan.columns)
+    if has_fields and _has_unknown_column(read, scans):
+        yield MOVED_COLUMNS
+
+
+def _has_unknown_column(read: syntax.Reads, scans: list[NativeScan]) -> bool:
+    """Return whether a query names a column that is neither one of these scans nor an alias."""
+    known = {column.lower() for scan in scans for column, _ in scan.columns}
+    named = []
+    for node in syntax.nodes(read.trees):
+        if "class" in node:
+            known.add(node["alias"].lower())
+        if node.get("class") == "COLUMN_REF":
+            named.append({part.lower() for part in node["column_names"]})
+        named += [{column.lower()} for column in node.get("using_columns", ())]
+    return any(known.isdisjoint(parts) for parts in named)

@@ -1,0 +1,140 @@
+"""What the names of tables in a query mean. `sql` and views resolve them alike."""
+
+from __future__ import annotations
+
+import difflib
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from strandline._base.optional import needs
+from strandline._sql import syntax
+from strandline._sql.job_tables import quoted, why_missing
+from strandline._strandline import DataDirTopic, Topic
+from strandline.errors import UnknownTopicOrPartitionError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping
+
+    from strandline._sql.job_tables import Found
+    from strandline._sql.syntax import Name
+
+
+class Tables(NamedTuple):
+    """The tables of a query, by their names in lower case."""
+
+    # The frames and scans of keywords.
+    given: dict[Name, Any]
+    # Each topic, and whether the name means the last record of each key.
+    topics: dict[Name, tuple[Topic | DataDirTopic, bool]]
+    of_jobs: dict[Name, Found]
+
+
+def resolve(
+    duckdb: Any,
+    connection: Any,
+    client: Any,
+    read: syntax.Reads,
+    given: Mapping[str, Any],
+    known: Collection[str],
+    find: Callable[[Any, list[Name], Collection[str]], dict[Name, Found]],
+) -> Tables:
+    """Return the tables that a query reads: a keyword comes before a topic, and a topic before the table of a job.
+
+    `known` has the cluster's topics, and `find` is a function of `job_tables`.
+    """
+    tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
+    topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
+    others = []
+    for name in read.tables:
+        key = lowered(name)
+        if isinstance(table := tables.get(key), Topic | DataDirTopic):
+            topics[key] = table, False
+        elif key in tables:
+            continue
+        elif found := _topic(name, known):
+            if key in topics and topics[key][0].name != found[0]:
+                raise ValueError(
+                    f"DuckDB ignores case, so topics {topics[key][0].name} and {found[0]} are one table: pass one by "
+                    f"another name, as in sql(query, other=client.topic({found[0]!r}))"
+                )
+            topics[key] = client.topic(found[0]), found[1]
+        else:
+            others.append(name)
+    of_jobs = find(client, others, known)
+    for name in others:
+        if read.is_exact and name not in of_jobs:
+            _check_exists(duckdb, connection, client, name, known)
+    frames = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
+    return Tables(frames, topics, {lowered(name): found for name, found in of_jobs.items()})
+
+
+def lowered(name: Name) -> Name:
+    """Return a name in lower case, because DuckDB ignores case."""
+    return tuple(part.lower() for part in name)
+
+
+def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
+    """Return the topic that a name means, and whether it means the last record of each key."""
+    is_latest = len(name) > 1 and name[0].lower() == "latest"
+    wanted = ".".join(name[is_latest:])
+    alike = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
+    return (alike[0], is_latest) if len(alike) == 1 and len(name) <= 2 else None
+
+
+def _check_exists(duckdb: Any, connection: Any, client: Any, name: Name, known: Collection[str]) -> None:
+    """Raise an error with similar topics, unless DuckDB knows the table, as it knows a file."""
+    try:
+        connection.sql(f"FROM {quoted(*name)}")
+    except (duckdb.CatalogException, duckdb.BinderException):
+        if (reason := why_missing(client, name, known)) is not None:
+            raise UnknownTopicOrPartitionError(reason) from None
+        if len(name) == 2 and name[0].lower() == "views":
+            raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} does not exist: no such view has run") from None
+        wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
+        own = [topic for topic in known if not topic.startswith("__")]
+        by_case = {topic.lower(): topic for topic in own}
+        close = [by_case[it] for it in difflib.get_close_matches(wanted.lower(), by_case)]
+        similar = [*dict.fromkeys(close + [topic for topic in own if wanted.lower() in topic.lower()])]
+        listed = [it if it.isidentifier() else f'"{it}"' for it in (similar or own)[:10]]
+        advice = f"did you mean {' or '.join(listed)}?" if similar else f"the topics are {', '.join(listed) or 'none'}"
+        more = "" if similar or len(own) <= 10 else f" and {len(own) - 10:,} more"
+        raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} is no topic: {advice}{more}") from None
+
+
+def own_name(name: Name) -> str:
+    """Return the name of the temporary view that has the rows of a table."""
+    return name[0] if len(name) == 1 else f"table {'.'.join(name)}"
+
+
+def publish(connection: Any, name: Name, all_names: Collection[Name]) -> None:
+    """Give the view `own_name(name)` its name in the query, which may have a schema and a catalog."""
+    source = quoted(own_name(name))
+    if len(name) == 2 and any(len(other) > 2 and other[0] == name[0] for other in all_names):
+        # DuckDB refuses a schema with the name of a catalog, but looks for the name in that catalog too.
+        name = (name[0], "main", name[1])
+    if len(name) > 2:
+        connection.execute(f"ATTACH IF NOT EXISTS ':memory:' AS {quoted(name[0])}")
+    if len(name) > 1:
+        connection.execute(f"CREATE SCHEMA IF NOT EXISTS {quoted(*name[:-1])}")
+        connection.execute(f"CREATE OR REPLACE VIEW {quoted(*name)} AS FROM {source}")
+
+
+def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
+    """Return the topics that a query may read, without asking a cluster. The name of a capture begins its topics."""
+    duckdb = needs("duckdb", "sql")
+    try:
+        with duckdb.connect() as connection:
+            read = syntax.reads(duckdb, connection, query)
+    except duckdb.Error:
+        # The run reports the mistake.
+        return set()
+    topics = set()
+    for parts in read.tables:
+        has_prefix = len(parts) > 1 and parts[0].lower() in ("latest", "views")
+        topics.add(".".join(parts[1:] if has_prefix else parts))
+    for name, table in given.items():
+        topics.discard(name)
+        if isinstance(table, Topic):
+            topics.add(table.name)
+        elif hasattr(table, "_native"):
+            topics.add(table.topic)
+    return topics

@@ -1,0 +1,221 @@
+"""Narrows a scan to the records that a query can use, before they are read to check their types.
+
+DuckDB pushes filters down only when it runs a query, and never its limit. So both are taken from the syntax tree, if
+the query names the table once:
+
+- conditions of its WHERE that compare `partition`, `offset` or `timestamp` with a constant, joined by AND;
+- its LIMIT, if each row of the table gives one row of the result.
+
+Anything else narrows nothing. DuckDB still applies the whole query to the rows.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from strandline._sql import syntax
+from strandline.scan import _bounds as bounds
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._strandline import NativeScan
+
+Node = dict[str, Any]
+
+_OPERATORS = {
+    "COMPARE_EQUAL": "==",
+    "COMPARE_LESSTHAN": "<",
+    "COMPARE_LESSTHANOREQUALTO": "<=",
+    "COMPARE_GREATERTHAN": ">",
+    "COMPARE_GREATERTHANOREQUALTO": ">=",
+}
+_UNITS = ("milliseconds", "seconds", "minutes", "hours", "days", "weeks", "months", "years")
+# The functions that a constant may call. DuckDB's parser makes `trunc` and `to_hours` of INTERVAL 1 HOUR.
+_CONSTANT_FUNCTIONS = {"+", "-", "*", "trunc", "epoch_ms", "to_timestamp", *(f"to_{unit}" for unit in _UNITS)}
+_CLOCKS = ("now", "today", "current_timestamp", "current_date")
+# The classes of expressions that give one value for each row, if their functions do.
+_OF_ONE_ROW = {
+    *("STAR", "COLUMN_REF", "CONSTANT", "PARAMETER", "CAST", "TYPE", "FUNCTION"),
+    *("OPERATOR", "COMPARISON", "CONJUNCTION", "BETWEEN", "CASE"),
+}
+# The names of DuckDB's scalar functions, once a query has needed them.
+_SCALARS: set[str] = set()
+
+
+class Narrowing:
+    """Narrows the scans of one query."""
+
+    def __init__(self, duckdb: Any, connection: Any, read: syntax.Reads, params: Any, limit: int | None) -> None:
+        """Create it. `limit` is the largest number of rows that the caller takes from the result."""
+        self._duckdb = duckdb
+        self._connection = connection
+        self._trees = read.trees
+        self._limit = limit
+        if isinstance(params, Mapping):
+            self._params = dict(params)
+        else:
+            self._params = {str(number): value for number, value in enumerate(params or (), 1)}
+
+    def applied(self, name: syntax.Name, scan: NativeScan) -> NativeScan:
+        """Return the scan of the table with this name in lower case, without records that the query cannot use."""
+        table = self._only_reference(name)
+        names = {column.lower() for column, _ in scan.columns}
+        # DuckDB renames a column whose name differs only in case from another.
+        if table is None or len(names) < len(scan.columns):
+            return scan
+        for select in syntax.nodes(self._trees):
+            if select.get("type") != "SELECT_NODE" or not _keeps_rows(select["from_table"], table):
+                continue
+            if select.get("sample"):
+                return scan
+            if select.get("where_clause"):
+                return bounds.narrow(scan, self._comparisons(select, table, scan))
+            rows = self._needed_rows(select) if select["from_table"] is table else None
+            return scan if rows is None else scan.limit(rows)
+        return scan
+
+    def _only_reference(self, name: syntax.Name) -> Node | None:
+        """Return the reference to a table, unless the query may read it elsewhere too."""
+        found = []
+        for node in syntax.nodes(self._trees):
+            if node.get("function_name") in ("query", "query_table"):
+                return None
+            if node.get("type") == "BASE_TABLE" and tuple(map(str.lower, syntax.table_name(node))) == name:
+                found.append(node)
+        return found[0] if len(found) == 1 else None
+
+    def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
+        """Yield the bounds that the WHERE of a SELECT sets for the columns of its table."""
+        prefixes = [[(table["alias"] or table["table_name"]).lower()]]
+        if select["from_table"] is table:
+            prefixes.append([])
+        columns = {column.lower(): (column, content) for column, content in scan.columns}
+        for reference, operator, operands in _conditions(select["where_clause"]):
+            *prefix, last = map(str.lower, reference["column_names"])
+            column, content = columns.get(last, ("", ""))
+            if prefix not in prefixes or content not in ("partition", "offset", "timestamp"):
+                continue
+            # The query runs later, when the clock has moved on. That only raises a lower bound.
+            takes_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
+            if not all(_is_constant(it) or (takes_clock and _follows_clock(it)) for it in operands):
+                continue
+            is_time = content == "timestamp"
+            values = [self._integer(it, is_time) for it in operands]
+            known = [value for value in values if value is not None]
+            if len(known) < len(values):
+                continue
+            if len(known) == 1 and not is_time:
+                yield column, operator, known[0]
+                continue
+            # A time may have a fraction of a millisecond.
+            if operator in (">", ">=", "=="):
+                yield column, ">=", min(known)
+            if operator in ("<", "<=", "=="):
+                yield column, "<=", max(known) + is_time
+
+    def _needed_rows(self, select: Node) -> int | None:
+        """Return how many rows of its table a SELECT without a WHERE needs; `None` if it may need all."""
+        if any(select.get(clause) for clause in ("group_expressions", "group_sets", "having", "qualify")):
+            return None
+        if select["aggregate_handling"] != "STANDARD_HANDLING":
+            return None
+        match select["modifiers"]:
+            case [] if select is self._trees[-1]:
+                rows = self._limit
+            case [{"type": "LIMIT_MODIFIER"} as limit] if limit.get("limit_type", "ROW_COUNT") == "ROW_COUNT":
+                taken = self._count(limit["limit"])
+                skipped = self._count(limit["offset"]) if limit.get("offset") else 0
+                rows = None if taken is None or skipped is None else taken + skipped
+            case _:
+                return None
+        return rows if rows is not None and self._is_row_by_row(select["select_list"]) else None
+
+    def _count(self, expression: Node | None) -> int | None:
+        if expression is None or not _is_constant(expression):
+            return None
+        number = self._integer(expression, False)
+        return number if number is not None and 0 <= number < 2**62 else None
+
+    def _is_row_by_row(self, expressions: list[Node]) -> bool:
+        """Return whether expressions have neither aggregates, nor windows, nor anything that changes the rows."""
+        parts = [node for node in syntax.nodes(expressions) if "class" in node]
+        if any(node["class"] not in _OF_ONE_ROW for node in parts):
+            return False
+        functions = {node["function_name"].lower() for node in parts if node["class"] == "FUNCTION"}
+        if functions and not _SCALARS:
+            query = (
+                "SELECT function_name FROM duckdb_functions() GROUP BY ALL HAVING bool_and(function_type = 'scalar')"
+            )
+            _SCALARS.update([name for (name,) in self._connection.execute(query).fetchall()])
+        return functions <= _SCALARS
+
+    def _integer(self, expression: Node, is_time: bool) -> int | None:
+        """Return the value of an expression, for a time in whole milliseconds; `None` if it has no such value."""
+        execute = self._connection.execute
+        statement = json.loads(execute("SELECT json_serialize_sql('SELECT 1')").fetchall()[0][0])
+        statement["statements"][0]["node"]["select_list"] = [expression]
+        names = {node["identifier"] for node in syntax.nodes(expression) if node.get("class") == "PARAMETER"}
+        params = {name: value for name, value in self._params.items() if name in names}
+        shown = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
+        try:
+            text = execute("SELECT json_deserialize_sql(?::JSON)", [json.dumps(statement)]).fetchall()[0][0]
+            value = execute(f"SELECT {shown} FROM ({text}) constants(constant)", params).fetchall()[0][0]
+            return value // 1000 if is_time else int(value)
+        except (self._duckdb.Error, TypeError, ValueError):
+            # The query itself reports a wrong constant.
+            return None
+
+
+def _keeps_rows(source: Node, table: Node) -> bool:
+    """Return whether a FROM has the table, and what it makes of one of its rows does not depend on the others."""
+    if source.get("sample") or source.get("column_name_alias"):
+        return False
+    if source["type"] != "JOIN":
+        return source is table
+    is_plain = source["ref_type"] in ("REGULAR", "CROSS", "NATURAL") and not source.get("alias")
+    is_plain = is_plain and source["join_type"] in ("INNER", "LEFT", "RIGHT", "FULL")
+    return is_plain and any(_keeps_rows(source[side], table) for side in ("left", "right"))
+
+
+def _conditions(node: Node) -> Iterator[tuple[Node, str, list[Node]]]:
+    """Yield the comparisons that must all hold: a column, an operator, and the operands, of which any may match."""
+    match node:
+        case {"type": "CONJUNCTION_AND", "children": children}:
+            for child in children:
+                yield from _conditions(child)
+        case {"type": "COMPARE_BETWEEN", "input": {"class": "COLUMN_REF"} as column}:
+            yield column, ">=", [node["lower"]]
+            yield column, "<=", [node["upper"]]
+        case {"type": "COMPARE_IN", "children": [{"class": "COLUMN_REF"} as column, first, *others]}:
+            yield column, "==", [first, *others]
+        case {"type": kind, "left": left, "right": right} if kind in _OPERATORS:
+            if left["class"] == "COLUMN_REF":
+                yield left, _OPERATORS[kind], [right]
+            if right["class"] == "COLUMN_REF":
+                yield right, bounds.MIRRORED[_OPERATORS[kind]], [left]
+
+
+def _is_constant(expression: Node) -> bool:
+    for node in syntax.nodes(expression):
+        if node.get("class") == "FUNCTION":
+            if node["function_name"].lower() not in _CONSTANT_FUNCTIONS:
+                return False
+        elif node.get("class") not in (None, "CONSTANT", "PARAMETER", "CAST", "TYPE"):
+            return False
+    return True
+
+
+def _follows_clock(expression: Node) -> bool:
+    """Return whether an expression is the present time, or a constant span before or after it."""
+    match expression:
+        case {"function_name": "+" | "-"}:
+            # DuckDB 2 wraps each argument.
+            arguments = expression.get("children") or [it["expression"] for it in expression["arguments"]]
+            return len(arguments) == 2 and _follows_clock(arguments[0]) and _is_constant(arguments[1])
+        case {"class": "FUNCTION", "function_name": name} | {"class": "COLUMN_REF", "column_names": [name]}:
+            is_call = expression["class"] == "FUNCTION"
+            return name.lower() in _CLOCKS and (is_call or name.lower().startswith("current_"))
+    return False

@@ -1,0 +1,78 @@
+"""The state of a view, and its result as the table `views.NAME`.
+
+The result is in the compacted topic `NAME`. A record's key is a JSON object of the key columns, and its value has all
+columns. The state says up to which offsets that topic has a whole result, and which types its columns have.
+
+Crash: a step commits its records and the state in one transaction. The next start reads the inputs and the topic again,
+and writes the differences.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from strandline._base.arrow import as_table
+from strandline._base.optional import needs
+from strandline._jobs.log import State, StateFormat
+from strandline._sql.carriers import carrier_of
+from strandline._sql.job_tables import JobTable, NotReady, quoted
+from strandline.scan import _latest as latest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._sql.syntax import Name
+    from strandline._strandline import NativeScan, Topic
+
+
+class ViewState(State, total=False):
+    """The state of a view. Before its first result it has only the run."""
+
+    # The id of the topic `NAME`, as `Lineage.saved_id` spells it, and the end of the result in each partition.
+    id: str
+    ends: dict[str, int]
+    # The name and DuckDB's type of each column.
+    columns: list[list[str]]
+    value_format: str
+    # The offsets of the inputs that the result includes, by topic and partition. They only show the lag.
+    offsets: dict[str, dict[str, int]]
+
+
+FORMAT = StateFormat[ViewState]("view-1")
+
+
+def table_of(job: str, state: ViewState, rest: Name) -> JobTable | None:
+    """Return the result of a view, for the name `views.JOB`."""
+    if rest:
+        return None
+    if "columns" not in state:
+        raise NotReady(f"view {job!r} has no result yet: its run has not finished a first step")
+    schema, sql_types = _types(tuple((name, kind) for name, kind in state["columns"]))
+    ends = {int(partition): end for partition, end in state["ends"].items()}
+    return JobTable(job, state["id"], ends, schema, partial(_rows, schema, state["value_format"]), sql_types)
+
+
+@lru_cache(maxsize=64)
+def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, str]]:
+    """Return the schema of the stored values, and DuckDB's type of each column."""
+    with needs("duckdb", "a view").connect() as connection:
+        connection.execute("SET TimeZone = 'UTC'")
+        # The texts come from a topic, so they become part of a query only as DuckDB has parsed them.
+        kinds = {name: connection.sqltype(text) for name, text in columns}
+        nulls = [f"CAST(NULL AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in kinds.items()]
+        schema = as_table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema
+        return schema, {name: str(kind) for name, kind in kinds.items()}
+
+
+def _rows(
+    schema: pa.Schema, value_format: str, topic: Topic, records: NativeScan, names: list[str]
+) -> Iterator[pa.RecordBatch]:
+    chosen = pa.schema([schema.field(name) for name in names])
+    columns: Any = {name: f"value.{name}" for name in names}
+    read_format = "json" if value_format == "json" else "schema"
+    scan = latest.shaped(topic, records, value_format=read_format, schema=chosen, columns=columns)
+    for batch in scan.to_batches():
+        yield batch if batch.schema == chosen else batch.cast(chosen)

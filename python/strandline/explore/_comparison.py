@@ -1,0 +1,138 @@
+"""Compares what two versions of a program wrote.
+
+`Cluster.diff` matches the records of a key in their order. Records in different partitions have no order, and clients
+spread those without a key at random. Neither have the results of records in different partitions of the input. So
+equal records of such a key are paired first, and each pair gets its own key.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict, deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Literal
+from uuid import uuid4
+
+from strandline.explore._run import committed
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Hashable, Mapping, Sequence
+
+    from strandline._strandline import Cluster, Message
+    from strandline.results import Differences
+
+
+def chosen(topics: Sequence[str] | None, written: Collection[str], existing: Collection[str]) -> list[str]:
+    """Return the topics to compare. Refuse a choice that could not show a difference."""
+    if topics is None:
+        return sorted(written)
+    advice = f"the versions write to {', '.join(sorted(written))}"
+    if unknown := [name for name in topics if name not in existing]:
+        raise ValueError(f"topics has {unknown[0]!r}, which does not exist after either version: {advice}")
+    if not any(name in written for name in topics):
+        raise ValueError(f"topics is {list(topics)!r}: it must have a topic that is written, and {advice}")
+    return list(topics)
+
+
+def differences(
+    new: Cluster,
+    old: Cluster,
+    topics: list[str],
+    ignore: Sequence[str],
+    by: Literal["key", "offset"],
+    recorded: Cluster,
+    inputs: Collection[str],
+) -> Differences:
+    """Return the differences of these topics in two forks of `recorded`. This may rewrite them in both."""
+    ignored = ["timestamp", "offset", *ignore]
+    found = new.diff(old, topics=topics, ignore=ignored, by=by)
+    if not found or by != "key":
+        return found
+    is_rewritten = False
+    # The input gives an order to a key that it has in one partition, and to all keys if it has one partition.
+    read = [one for topic in inputs for one in committed(recorded.bootstrap_servers, topic)]
+    is_mixed = len({(one.topic, one.partition) for one in read}) > 1
+    ordered = {one.key for one in read} - _spread_keys(read) if is_mixed else None
+    for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
+        if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
+            continue
+        ours, theirs = committed(new.bootstrap_servers, topic), committed(old.bootstrap_servers, topic)
+        ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
+        if matched := pairs(ours, theirs, ignore, ends, ordered):
+            keys = [uuid4().bytes for _ in matched]
+            _rewrite(new, topic, ours, dict(zip(matched.keys(), keys, strict=True)))
+            _rewrite(old, topic, theirs, dict(zip(matched.values(), keys, strict=True)))
+            is_rewritten = True
+    return new.diff(old, topics=topics, ignore=ignored, by=by) if is_rewritten else found
+
+
+def pairs(
+    ours: Sequence[Message],
+    theirs: Sequence[Message],
+    ignore: Sequence[str],
+    ends: Sequence[int] = (),
+    ordered: Collection[bytes | None] | None = None,
+) -> dict[int, int]:
+    """Return the indexes of equal records whose key is written to several partitions after `ends`, or not `ordered`."""
+    written = [
+        [one for one in side if one.partition >= len(ends) or one.offset >= ends[one.partition]]
+        for side in (ours, theirs)
+    ]
+    # A key with older records has no order either if the versions have chosen different partitions.
+    known = {one.key for one in ours if one.partition < len(ends) and one.offset < ends[one.partition]}
+    unordered = _spread_keys(written[0]) | _spread_keys(written[1]) | (_spread_keys(written[0] + written[1]) & known)
+    if ordered is not None:
+        unordered |= {one.key for one in written[0] if one.key not in ordered}
+    unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
+    for at, message in enumerate(theirs):
+        if message.key in unordered:
+            unpaired[_content(message, ignore)].append(at)
+    return {
+        at: equal.popleft()
+        for at, message in enumerate(ours)
+        if message.key in unordered and (equal := unpaired.get(_content(message, ignore)))
+    }
+
+
+def _spread_keys(messages: Sequence[Message]) -> set[bytes | None]:
+    first: dict[bytes | None, tuple[str, int]] = {}
+    return {one.key for one in messages if first.setdefault(one.key, place := (one.topic, one.partition)) != place}
+
+
+def _content(message: Message, ignore: Sequence[str]) -> Hashable:
+    """Return the parts of a record that count."""
+    value: Hashable = None if "value" in ignore else message.value
+    fields = [name for name in ignore if name not in ("timestamp", "offset", "key") and not name.startswith("header:")]
+    if fields and isinstance(value, bytes):
+        with suppress(ValueError):
+            document = json.loads(value)
+            for name in fields:
+                _remove(document, name.removeprefix("value.").split("."))
+            value = json.dumps(document)
+    return message.key, value, tuple(header for header in message.headers if f"header:{header[0]}" not in ignore)
+
+
+def _remove(document: Any, path: list[str]) -> None:
+    if isinstance(document, list):
+        for item in document:
+            _remove(item, path)
+    elif isinstance(document, dict) and len(path) > 1:
+        _remove(document.get(path[0]), path[1:])
+    elif isinstance(document, dict):
+        document.pop(path[0], None)
+
+
+def _rewrite(cluster: Cluster, topic: str, messages: Sequence[Message], keys: Mapping[int, bytes]) -> None:
+    """Create a topic again with the same records, of which those with an index in `keys` get that key."""
+    partitions = cluster.topic(topic).num_partitions
+    own = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
+    config = {entry.name: entry.value for entry in own if entry.value is not None and not entry.read_only}
+    cluster.admin().delete_topics([topic])
+    cluster.create_topic(topic, partitions, config=config)
+    with cluster.producer(max_request_size=2**30) as producer:
+        deliveries = [
+            producer.send(topic, one.value, keys.get(at, one.key), one.partition, headers=one.headers)
+            for at, one in enumerate(messages)
+        ]
+    for delivery in deliveries:
+        delivery.result()

@@ -1,0 +1,308 @@
+"""Runs the schedules of a program side by side, and repeats what it finds."""
+
+from __future__ import annotations
+
+import math
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence, Set as AbstractSet
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline._base.clock import monotonic
+from strandline.explore import _judge as judge, _search as search
+from strandline.explore._report import ExplorationError, Finding, Report, Result, hint, some
+from strandline.explore._rules import Habits, Rules, early_ends
+from strandline.explore._schedule import AT_LINES, KINDS, Line, name_of
+from strandline.explore._trial import TICK, Trial
+
+if TYPE_CHECKING:
+    from strandline._strandline import Cluster
+    from strandline.explore._judge import Expectation
+    from strandline.explore._launcher import Launcher
+    from strandline.explore._run import Run
+    from strandline.explore._schedule import Kind, Schedule
+
+_NEVER = (
+    "what no exploration tries: other input than that of the seed, such as a larger batch; another order of threads; "
+    "a broker that fails; a library's own exceptions, apart from a database driver's OperationalError; "
+    "SIGTERM, Ctrl-C or a cancellation during the work; and a crash inside a line or a library"
+)
+
+
+@dataclass(frozen=True)
+class Options:
+    """The arguments of `explore` that the search needs."""
+
+    outcome: Callable[[Run], Iterable[object]] | None
+    reset: Callable[[Run], object] | None
+    expect: Expectation
+    schedule: Schedule | None
+    faults: int
+    kinds: Sequence[Kind]
+    max_runs: int
+    repeats: int
+    workers: int
+    find_all: bool
+    allow_stuck: bool
+
+
+class Written(NamedTuple):
+    """A record that the program wrote: an item of the default outcome."""
+
+    topic: str
+    key: bytes | None
+    value: bytes | None
+
+    def __repr__(self) -> str:
+        key = "" if self.key is None else f" with key {self.key!r}"
+        return f"the record {self.value!r}{key} in {self.topic}"
+
+
+class _Played(NamedTuple):
+    trial: Trial
+    work: list[object]
+    result: Result
+
+
+class Explorer:
+    """One exploration of a program, on forks of a seeded cluster."""
+
+    def __init__(self, seeded: Cluster, launcher: Launcher, folder: Path, rules: Rules, options: Options) -> None:
+        """Prepare it; the runs have their files in `folder`."""
+        self._seeded, self._launcher, self._folder = seeded, launcher, folder
+        self._rules, self._options = rules, options
+        self._habits = Habits()
+        # Closing a cluster in the test's thread would delay the other runs.
+        self._closer = ThreadPoolExecutor(options.workers, "strandline-explore")
+        self._report = Report(options.expect)
+        self._expected: list[object] = []
+        self._is_outcome_a_set = False
+        # The lines of each "function" that was called, each "line" that ran, and the "idle" ones.
+        self._lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
+        # How long lost or doubled work waits for the runs beside it, which may be stuck.
+        self._patience = 0.0
+
+    def explore(self) -> Report:
+        """Run the program without faults, and then with each schedule."""
+        began = monotonic()
+        with self._closer:
+            points = self._learn()
+            if self._options.schedule is None:
+                self._search(points)
+            else:
+                self._repeat_one(self._options.schedule)
+        self._add_doubts(points)
+        self._report.seconds = monotonic() - began
+        return self._report
+
+    def _play_all(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
+        """Run schedules side by side. Return the runs that have ended, in the order of their schedules."""
+        waiting, deadline = list(enumerate(schedules)), math.inf
+        running: dict[int, Iterator[_Played | None]] = {}
+        ended: dict[int, _Played] = {}
+        with ExitStack() as stack:
+            while (waiting or running) and (began := monotonic()) < deadline:
+                if waiting and len(running) < self._options.workers:
+                    at, schedule = waiting.pop(0)
+                    running[at] = stack.enter_context(closing(self._play(schedule)))
+                for at in list(running):
+                    if (played := next(running[at])) is None:
+                        continue
+                    del running[at]
+                    ended[at] = played
+                    if until_failure and self._fails(played.result):
+                        # The runs that have begun go on, so that the same story is reported each time.
+                        waiting.clear()
+                        deadline = deadline if played.trial.stuck else monotonic() + self._patience
+                time.sleep(max(began + TICK - monotonic(), 0))
+        return [ended[at] for at in sorted(ended)]
+
+    @contextmanager
+    def _trial(self) -> Iterator[Trial]:
+        with tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder, ExitStack() as stack:
+            cluster = self._seeded.fork()
+            stack.callback(self._closer.submit, cluster.close)
+            trial = Trial(cluster, self._launcher, Path(folder), self._rules, self._habits)
+            stack.callback(trial.close)
+            if self._options.reset is not None:
+                trial.ask(self._options.reset)
+            yield trial
+
+    def _work_at_start(self) -> list[object]:
+        """Return the outcome of a run that has not begun, if it can be read."""
+        if self._options.outcome is not None:
+            with self._trial() as trial, suppress(Exception):
+                return self._work(trial)
+        return []
+
+    def _play(self, schedule: Schedule) -> Generator[_Played | None, None, None]:
+        """Yield `None` for each tick of a run, and then its result."""
+        with self._trial() as trial:
+            yield from trial.play(schedule)
+            # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
+            with suppress(Exception):
+                if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
+                    trial.stuck = ""
+            work = self._expected if trial.stuck else self._work(trial)
+        for event in (event for instance in trial.instances for event in instance.events):
+            if "line" in event:
+                self._lines[event["event"]].add((event["file"], event["line"]))
+        lost, doubled = judge.without(self._expected, work), judge.without(work, self._expected)
+        verdict = judge.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
+        yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
+
+    def _work(self, trial: Trial) -> list[object]:
+        if (outcome := self._options.outcome) is None:
+            messages = (message for topic in trial.traffic.written() for message in trial.run.messages(topic))
+            return [Written(message.topic, message.key, message.value) for message in messages]
+
+        def items(run: Run) -> list[object]:
+            work = outcome(run)
+            self._is_outcome_a_set |= isinstance(work, AbstractSet)
+            return judge.items_of(work)
+
+        return list(trial.ask(items))
+
+    def _add_doubts(self, points: search.Points) -> None:
+        """Add what no run has covered, and what makes a report without findings doubtful."""
+        if lines := search.unreached(self._lines["function"] - self._lines["line"]):
+            self._report.not_tried.append(f"{some(lines)}, which no run has reached")
+        self._report.not_tried.append(_NEVER)
+        options, results, warnings = self._options, self._report.results, self._report.warnings
+        if self._is_outcome_a_set and options.expect != "at_least_once":
+            warnings.append("outcome returns a set, which cannot show work that is done twice: return a list")
+        if options.schedule is None and not points.working and any(kind in AT_LINES for kind in options.kinds):
+            advice = "poll and work in different lines, and name installed packages in trace="
+            warnings.append(
+                "no line that works on a record is a point, so a loss by auto-commit cannot show: "
+                + ("pass a function instead of a command" if self._launcher.is_command else advice)
+            )
+        if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
+            warnings.append(f"{missed} of {len(results)} schedules have not reached their points")
+
+    def _learn(self) -> search.Points:
+        """Run the program without faults, and take its outcome, its pace and its points from that."""
+        before = self._work_at_start()
+        plain: list[_Played] = []
+        # The first run has the program's own timers, and shows how long it rests at its work.
+        for count in (1, 2):
+            began = monotonic()
+            plain += self._play_all([()] * count)
+            self._patience = 4 * (monotonic() - began)
+            trials = [played.trial for played in plain]
+            if stuck := [trial.stuck for trial in trials if trial.stuck]:
+                raise ExplorationError(f"the program does not finish without any fault: {stuck[0]}")
+            points = search.common([trial.points() for trial in trials], self._lines["idle"])
+            self._habits = Habits(trials, points.steady if count == 2 else ())
+        self._expected = plain[0].work
+        for played in plain[1:]:
+            only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
+            if any(only):
+                raise ExplorationError(
+                    f"two runs without faults have different outcomes: only one has {judge.listed(only[0])}, and only "
+                    f"the other {judge.listed(only[1])}. Pass an outcome= that leaves out times and random ids, and "
+                    "reset= if the program keeps data outside run.folder"
+                )
+        if not self._expected:
+            raise ExplorationError(
+                "the outcome of a run without faults is empty, so no loss could show: let seed= write the program's "
+                "input, and pass outcome= if the program does not write its results to topics"
+            )
+        after = self._work_at_start()
+        if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+            self._report.warnings.append(
+                f"the outcome has {judge.listed(left)} before the program has started, so a loss of that cannot show: "
+                "keep the work in run.folder, or pass a reset= that removes it"
+            )
+        self._report.warnings += early_ends("the program", self._rules, trials)
+        return points
+
+    def _search(self, points: search.Points) -> None:
+        options, not_tried = self._options, self._report.not_tried
+        schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds, points.working)]
+        if not schedules:
+            raise ExplorationError(
+                f"the program has no point for the faults {', '.join(options.kinds)}: it must send one of the requests "
+                "that write, or run lines of a traced file equally often in each run"
+            )
+        passed = self._try(schedules, "single faults")
+        if options.faults == 1:
+            not_tried.append("pairs of faults; faults=2 tries them")
+        else:
+            firsts = [(one.schedule, search.named(one.points(), points.files, points.steady)) for one in passed]
+            self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
+        if left_out := [kind for kind in KINDS if kind not in options.kinds]:
+            not_tried.append(f"the faults {', '.join(left_out)}, which kinds= leaves out")
+        if self._launcher.is_command:
+            not_tried.append("faults at lines, because the program is a command")
+        elif not any(isinstance(point, Line) for point in points.points):
+            not_tried.append("faults at lines, because no line of a traced file runs equally often in each run")
+        if points.varying:
+            not_tried.append(f"{some(points.varying)}, whose counts differ between runs or reach {search.MOST_HITS}")
+
+    def _try(self, schedules: list[Schedule], what: str) -> list[Trial]:
+        """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
+        options, report = self._options, self._report
+        allowed = schedules[: options.max_runs - len(report.results)]
+        tried: dict[Schedule, _Played] = {}
+        while (waiting := [one for one in allowed if one not in tried]) and (options.find_all or not report.findings):
+            ended = self._play_all(waiting, until_failure=not options.find_all)
+            tried |= {played.trial.schedule: played for played in ended}
+            self._confirm([played for played in ended if self._fails(played.result)])
+        report.results += [played.result for played in tried.values()]
+        if left := sum(schedule not in tried for schedule in schedules):
+            is_found = report.findings and not options.find_all
+            reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
+            report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
+            if not is_found and len(schedules[0]) == 1:
+                report.warnings.append(f"max_runs={options.max_runs} leaves out {left} single faults")
+        return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
+
+    def _confirm(self, suspects: list[_Played]) -> None:
+        """Repeat failed runs. Without `find_all`, keep the first that always fails, or else the most reliable one."""
+        found = []
+        for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck)):
+            finding = self._finding(trial.schedule, result, self._repeats(trial.schedule))
+            if not finding.failed or self._is_allowed(finding):
+                self._report.doubts.append(finding)
+                continue
+            found.append(finding)
+            if finding.failed == finding.repeats and not self._options.find_all:
+                break
+        if found:
+            self._report.findings += found if self._options.find_all else [max(found, key=lambda one: one.failed)]
+
+    def _repeat_one(self, schedule: Schedule) -> None:
+        results = self._repeats(schedule)
+        if not (reached := [result for result in results if result.verdict != "not reached"]):
+            raise ExplorationError(
+                f'the program does not reach the points of the schedule "{name_of(schedule)}": '
+                "if its lines have moved, explore it without schedule="
+            )
+        finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
+        self._report.results.append(finding.result)
+        if finding.failed:
+            (self._report.doubts if self._is_allowed(finding) else self._report.findings).append(finding)
+        self._report.not_tried.append("all other schedules, because schedule= is given")
+
+    def _repeats(self, schedule: Schedule) -> list[Result]:
+        return [played.result for played in self._play_all([schedule] * self._options.repeats)]
+
+    def _fails(self, result: Result) -> bool:
+        return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
+
+    def _is_allowed(self, finding: Finding) -> bool:
+        return finding.result.verdict == "stuck" and self._options.allow_stuck
+
+    def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
+        """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
+        expect, failures = self._options.expect, list(filter(self._fails, repeats))
+        result = min([result, *failures], key=lambda one: one.verdict == "stuck")
+        summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
+        is_loss = bool(result.lost) and expect != "at_most_once"
+        return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

@@ -1,0 +1,110 @@
+"""Compares the work of a run with that of the runs without faults, as multisets."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Hashable, Iterable, Mapping, Set as AbstractSet
+from numbers import Number
+from typing import Any, Literal, TypeAlias
+
+Expectation: TypeAlias = Literal["at_least_once", "at_most_once", "exactly_once"]
+Verdict: TypeAlias = Literal["clean", "lost", "doubled", "changed", "stuck", "not reached"]
+
+EXPECTATIONS = ("at_least_once", "at_most_once", "exactly_once")
+_NAN = object()
+
+
+def _key(item: object) -> Hashable:
+    """Return a value that is equal for equal items, also for lists, dicts and NaN."""
+    if isinstance(item, Number) and item != item:
+        return _NAN
+    if isinstance(item, Mapping):
+        return dict, frozenset((_key(key), _key(value)) for key, value in item.items())
+    if isinstance(item, list | tuple):
+        return tuple(map(_key, item))
+    if isinstance(item, AbstractSet):
+        return frozenset(map(_key, item))
+    if dataclasses.is_dataclass(item) and not isinstance(item, type):
+        return type(item), _key(dataclasses.astuple(item))
+    if not isinstance(item, Hashable):
+        raise TypeError(
+            f"the outcome has a {type(item).__name__}, which cannot be compared: "
+            "return hashable values, or lists, dicts and dataclasses of them"
+        )
+    return item
+
+
+def items_of(work: Any) -> list[object]:
+    """Return the items of an outcome. Those of a table are its rows, although iterating it returns its columns."""
+    kind = type(work)
+    if hasattr(kind, "reset_index") and hasattr(kind, "iloc"):
+        # An index of pandas counts if it has a name, as after `groupby`. Otherwise it only numbers the rows.
+        is_named = any(name is not None for name in work.index.names)
+        rows = list(work.itertuples(index=False, name=None)) if work.ndim == 2 else work.tolist()
+        return list(zip(work.index.tolist(), rows, strict=True)) if is_named else list(rows)
+    if not isinstance(work, str | bytes | bytearray | memoryview | Mapping):
+        # These are the methods of polars, Arrow and numpy.
+        method = next((name for name in ("to_dicts", "to_pylist", "to_list", "tolist") if hasattr(kind, name)), None)
+        items = getattr(work, method)() if method else work
+        if isinstance(items, Iterable) and not isinstance(items, str | bytes) and not hasattr(type(items), "columns"):
+            return list(items)
+    raise TypeError(f"outcome returns a {kind.__name__}: it must return a list of the work that was done")
+
+
+def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
+    """Return the items that are left if each of `others` removes one equal item."""
+    counts = Counter(map(_key, others))
+    left = []
+    for item in items:
+        counts[key := _key(item)] -= 1
+        if counts[key] < 0:
+            left.append(item)
+    return left
+
+
+def verdict_of(expected: list[object], work: list[object], *, is_stuck: bool, is_reached: bool) -> Verdict:
+    """Return how a run has ended. A program that is stuck may still do its work, so nothing counts as lost."""
+    if is_stuck:
+        return "stuck"
+    if without(expected, work):
+        return "changed" if set(map(_key, work)) - set(map(_key, expected)) else "lost"
+    if without(work, expected):
+        return "doubled"
+    return "clean" if is_reached else "not reached"
+
+
+def breaks(expect: Expectation, lost: list[object], doubled: list[object]) -> bool:
+    """Return whether this lost and doubled work breaks a guarantee."""
+    return bool((lost and expect != "at_most_once") or (doubled and expect != "at_least_once"))
+
+
+def sentence(expect: Expectation, expected: list[object], lost: list[object], doubled: list[object]) -> str:
+    """Return what breaks the guarantee, such as "order 0 is lost"."""
+    known = set(map(_key, expected))
+    again = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
+    new = [item for item in doubled if _key(item) not in known]
+    if lost and new:
+        return f"the outcome has changed: it has {listed(new)} in place of {listed(lost)}"
+    parts = [
+        (lost if expect != "at_most_once" else [], "lost"),
+        (again, "done more than once"),
+        (new, "done, which no run without faults does"),
+    ]
+    return "; ".join(f"{listed(items)} {_verb(items)} {what}" for items, what in parts if items)
+
+
+def listed(items: list[object]) -> str:
+    """Return the first few different items as text."""
+    texts = [text if len(text) <= 100 else f"{text[:97]}..." for text in _texts(items)]
+    if len(texts) > 4:
+        return f"{', '.join(texts[:3])} and {len(texts) - 3} more"
+    return " and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])) or "nothing"
+
+
+def _texts(items: list[object]) -> list[str]:
+    return list(dict.fromkeys(item if isinstance(item, str) else repr(item) for item in items))
+
+
+def _verb(items: list[object]) -> str:
+    return "is" if len(_texts(items)) == 1 else "are"

@@ -1,0 +1,215 @@
+"""The test's side of the fork server: it passes the program, starts instances, and reads what they report."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import io
+import json
+import marshal
+import os
+import pickle
+import pkgutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from multiprocessing import Pipe
+from types import CodeType
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from strandline.explore._report import ExplorationError
+from strandline.explore._server import INSIDE
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from strandline.explore._tracer import Order
+
+Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
+
+# How long the server may take to import the program, in seconds.
+_PATIENCE = 120.0
+_SERVE = "from strandline.explore._server import serve; serve()"
+
+
+def _tail(path: Path, lines: int) -> str:
+    return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
+
+
+def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
+    """Return a program as a pickle, the modules that this needs with their files, and the files of its code."""
+    if not callable(program):
+        if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
+            raise TypeError(
+                f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
+            )
+        return pickle.dumps([os.fspath(argument) for argument in program]), [], []
+    function: Any = program
+    while isinstance(function, functools.partial):
+        function = function.func
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"the program {function.__qualname__} is a generator: it must be a function or a coroutine")
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    files = [code.co_filename] if code else []
+    name = getattr(function, "__module__", "")
+    file = getattr(sys.modules.get(name), "__file__", None)
+    modules = [(name, os.path.abspath(file))] if file and file.endswith(".py") else []
+    if modules or name != "__main__":
+        with suppress(pickle.PicklingError, AttributeError):
+            return pickle.dumps(program), modules, files
+    return _by_value(program), [] if name == "__main__" else modules, files
+
+
+def _by_value(program: Program) -> bytes:
+    """Return the pickle of a function that another process cannot import."""
+    try:
+        import cloudpickle
+    except ImportError:
+        raise TypeError(
+            f"the program {program!r} runs in another process, which cannot import it: "
+            "define it at the top level of a module, or pip install cloudpickle"
+        ) from None
+
+    class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+        def reducer_override(self, value: object) -> object:
+            # The classes of confluent-kafka name a module that does not exist.
+            if isinstance(value, type) and value.__module__ == "cimpl":
+                return pkgutil.resolve_name, (f"confluent_kafka.cimpl:{value.__name__}",)
+            # cloudpickle would drop the name of the file, which the points need.
+            if isinstance(value, CodeType):
+                return marshal.loads, (marshal.dumps(value),)
+            return super().reducer_override(value)
+
+    pickled = io.BytesIO()
+    _Pickler(pickled).dump(program)
+    return pickled.getvalue()
+
+
+class Launcher:
+    """A fork server for one program."""
+
+    def __init__(self, program: Program, folder: Path, traced: Sequence[str | os.PathLike[str]] = ()) -> None:
+        """Start the server, which keeps its files in `folder`."""
+        if sys.platform == "win32":
+            raise ExplorationError("explore and replay do not work on Windows, which has no fork: run them in WSL")
+        if INSIDE in os.environ:
+            raise ExplorationError(
+                'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'
+            )
+        pickled, modules, files = _packed(program)
+        self.is_command = not callable(program)
+        folder.mkdir()
+        self._output, self._is_ready = folder / "output", False
+        self._pipe, other_end = Pipe()
+        with other_end, self._output.open("wb") as output:
+            self._server = subprocess.Popen(
+                [sys.executable, "-u", "-c", _SERVE],
+                stdin=other_end.fileno(),
+                stdout=output,
+                stderr=output,
+                env={**os.environ, INSIDE: "1"},
+                start_new_session=True,
+            )
+        files += [os.fspath(path) for path in traced]
+        self.send((os.getpid(), [os.path.abspath(path) for path in sys.path], modules, pickled, files))
+
+    def wait_ready(self) -> None:
+        """Wait until the server has imported the program."""
+        if not self._pipe.poll(_PATIENCE):
+            raise ExplorationError(f"importing the program has not ended after {_PATIENCE:g} s")
+        try:
+            self._is_ready = self._pipe.recv()
+        except (EOFError, ConnectionError):
+            self._server.wait(_PATIENCE)
+        self.check()
+
+    def check(self) -> None:
+        """Raise an error if the server has ended."""
+        if (code := self._server.poll()) is not None:
+            raise ExplorationError(
+                f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
+            )
+
+    def send(self, message: object) -> None:
+        """Send a message to the server. If the server has ended, `check` reports that."""
+        with suppress(ConnectionError):
+            self._pipe.send(message)
+
+    def close(self) -> None:
+        """End the server and all instances."""
+        self._pipe.close()
+        try:
+            self._server.wait(10 if self._is_ready else 0)
+        except subprocess.TimeoutExpired:
+            self._server.kill()
+            self._server.wait()
+
+
+class Instance:
+    """One process of the program, from its start to its end."""
+
+    def __init__(self, launcher: Launcher, order: Order, since: int) -> None:
+        """Start it after the request `since`."""
+        self._launcher, self.order, self.since = launcher, order, since
+        for name in ("events", "output", "stack", "work"):
+            order.file(name).touch()
+        self._read = 0
+        self.is_stopped = False
+        self.exit_code: int | None = None
+        self.events: list[dict[str, Any]] = []
+        # The last event of each kind.
+        self.latest: dict[str, dict[str, Any]] = {}
+        launcher.send(order)
+
+    @property
+    def gets_sigterm(self) -> bool:
+        """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
+        return "reads stopping" not in self.latest
+
+    @property
+    def has_record(self) -> bool:
+        """Whether it is working on a record. For a command that is not known."""
+        return self.order.file("work").read_bytes() == b"1"
+
+    def poll(self) -> list[dict[str, Any]]:
+        """Read its new events, and return them."""
+        with self.order.file("events").open("rb") as file:
+            file.seek(self._read)
+            *lines, unfinished = file.read().split(b"\n")
+            self._read = file.tell() - len(unfinished)
+        events = [json.loads(line) for line in lines]
+        for event in events:
+            self.latest[event["event"]] = event
+            if event["event"] == "error":
+                raise ExplorationError(f"the explorer has failed, which is no fault of the program:\n{event['text']}")
+            if event["event"] == "exit":
+                self.exit_code = event["code"]
+        self.events += events
+        return events
+
+    def signal(self, number: int, *, group: bool = True) -> None:
+        """Send a signal to its process group, or to its first process."""
+        self._launcher.send((self.order.file("events"), number, group))
+
+    def stop(self) -> None:
+        """Request an orderly end."""
+        self.is_stopped = True
+        self.order.file("stop").touch()
+        if self.gets_sigterm:
+            self.signal(signal.SIGTERM)
+
+    def stack(self) -> str:
+        """Return the stacks of its threads, which it writes when it gets the signal `STACK`."""
+        lines = self.order.file("stack").read_text(errors="replace").splitlines()
+        own = (os.path.dirname(__file__), '"<string>"')
+        return "\n".join(line for line in lines if line and not any(part in line for part in own))
+
+    def output(self, lines: int = 20) -> str:
+        """Return the end of what it has printed."""
+        return _tail(self.order.file("output"), lines)
+
+    def ending(self) -> str:
+        """Return how it has ended, for a story."""
+        return f"fails ({self.output(1)[:200]})" if self.exit_code else "ends"

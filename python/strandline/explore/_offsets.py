@@ -1,0 +1,81 @@
+"""Reads and changes the groups and transactions of a run's cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline.errors import GroupIdNotFoundError, UnknownMemberIdError
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from strandline._strandline import Admin, Cluster
+    from strandline.explore._traffic import Input
+
+
+class Position(NamedTuple):
+    """Where a group goes on in a partition, and how many committed records it has left there."""
+
+    partition: TopicPartition
+    offset: int
+    left: int
+
+
+def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
+    """Return the positions of the program's groups. Offsets in an open transaction do not count."""
+    found = []
+    for group_id, is_queue in sorted({(known.group_id, known.is_queue) for known in inputs}):
+        partitions = sorted(TopicPartition(known.topic, known.partition) for known in inputs if known[0] == group_id)
+        offsets, ends = admin.earliest_offsets(partitions), admin.latest_offsets(partitions)
+        lags: dict[TopicPartition, int | None] = {}
+        with suppress(GroupIdNotFoundError):
+            if is_queue:
+                jobs = admin.count_jobs(group_id)
+                lags = {name: counts.lag for name, counts in jobs.items()}
+                starts = {name: counts.start for name, counts in jobs.items()}
+            else:
+                starts = {name: committed.offset for name, committed in admin.list_offsets(group_id).items()}
+            offsets = {name: max(first, starts.get(name, first)) for name, first in offsets.items()}
+        ranges = {name: (offsets[name], ends[name]) for name in partitions if offsets[name] < ends[name]}
+        # Markers of transactions and aborted records may follow the last record.
+        counts = admin.count_records(ranges) if ranges else {}
+        found += [
+            Position(name, offsets[name], 0 if lags.get(name) == 0 else counts.get(name, 0)) for name in partitions
+        ]
+    return found
+
+
+def filled_topics(cluster: Cluster) -> frozenset[str]:
+    """Return the topics that have records, apart from internal ones such as `_schemas`."""
+    topics = (cluster.topic(name) for name in cluster.admin().list_topics() if not name.startswith("_"))
+    return frozenset(topic.name for topic in topics if topic.earliest_offsets() != topic.latest_offsets())
+
+
+def end_sessions(cluster: Cluster, admin: Admin, groups: Iterable[str]) -> None:
+    """Remove all members of these groups, as the timeouts of their sessions would."""
+    for group_id in groups:
+        with suppress(GroupIdNotFoundError):
+            for member in admin.describe_groups([group_id])[0].members:
+                with suppress(UnknownMemberIdError):
+                    cluster.end_session(group_id, member.member_id)
+
+
+def abort_transactions(admin: Admin) -> bool:
+    """Abort all open transactions, as their timeouts would. Return whether one still lacks its markers."""
+    for transaction in admin.list_transactions(["Ongoing"]):
+        admin.abort_transaction(transaction.transactional_id)
+    return bool(admin.list_transactions(["Ongoing", "PrepareCommit", "PrepareAbort"]))
+
+
+def rewind(admin: Admin) -> None:
+    """Set all groups back to the earliest records of the partitions that they have offsets in."""
+    for group in admin.list_groups():
+        if group.protocol_type == "share":
+            # A queue begins at the earliest record.
+            admin.delete_groups([group.group_id])
+            continue
+        topics = set(admin.list_topics())
+        if partitions := [name for name in admin.list_offsets(group.group_id) if name.topic in topics]:
+            admin.alter_offsets(group.group_id, admin.earliest_offsets(partitions))

@@ -1,0 +1,123 @@
+"""The argument of the program and of the test's functions: where a run's cluster and folder are."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+
+from strandline._strandline import connect
+from strandline.explore._traffic import EXPLORER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._strandline import Message
+
+_STYLES = ("strandline", "aiokafka", "kafka-python")
+_BACKOFFS = {"retry_backoff_ms": 20, "reconnect_backoff_ms": 20}
+
+
+class Run:
+    """One run of a program: its own fork of the cluster, and an empty folder.
+
+    The configs shorten the client's timers, and let a group without offsets begin at the earliest record. They leave
+    commits, acknowledgements and idempotence as the client has them.
+
+    Attributes
+    ----------
+    bootstrap_servers : str
+        The address of the run's cluster.
+    folder : Path
+        For the program's files. It stays the same when the program is started again, and is deleted after the run.
+    schema_registry_url : str or None
+        The URL of the cluster's schema registry, if it has one.
+    """
+
+    def __init__(
+        self,
+        bootstrap_servers: str,
+        folder: Path,
+        schema_registry_url: str | None = None,
+        is_stopping: Callable[[], bool] = bool,
+    ) -> None:
+        """Describe a run; the explorer does this."""
+        self.bootstrap_servers = bootstrap_servers
+        self.folder = Path(folder)
+        self.schema_registry_url = schema_registry_url
+        self._is_stopping = is_stopping
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the program should end in an orderly way. A program that never reads this gets SIGTERM instead."""
+        return self._is_stopping()
+
+    @property
+    def config(self) -> dict[str, Any]:
+        """The config for a consumer of confluent-kafka. A producer takes it too, and logs the keys that it ignores."""
+        return self.consumer_config("librdkafka")
+
+    def consumer_config(self, style: Literal["librdkafka", "strandline", "aiokafka", "kafka-python"]) -> dict[str, Any]:
+        """Return the config of a consumer, without a group.
+
+        Parameters
+        ----------
+        style : {"librdkafka", "strandline", "aiokafka", "kafka-python"}
+            The client. confluent-kafka takes the dict, and the others take it as keywords.
+        """
+        if style == "librdkafka":
+            # With group.protocol=consumer, librdkafka refuses heartbeat.interval.ms, so that is not shortened.
+            timers = {"auto.commit.interval.ms": 50, "fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 20}
+            return {**self.producer_config(style), **timers, "auto.offset.reset": "earliest"}
+        timers = {"auto_commit_interval_ms": 50, "fetch_max_wait_ms": 50, "heartbeat_interval_ms": 200}
+        return {**self.producer_config(style), **timers, "auto_offset_reset": "earliest"}
+
+    def producer_config(self, style: Literal["librdkafka", "strandline", "aiokafka", "kafka-python"]) -> dict[str, Any]:
+        """Return the config of a producer.
+
+        Parameters
+        ----------
+        style : {"librdkafka", "strandline", "aiokafka", "kafka-python"}
+            The client. confluent-kafka takes the dict, and the others take it as keywords.
+        """
+        if style == "librdkafka":
+            config = {"bootstrap.servers": self.bootstrap_servers, "retry.backoff.ms": 20, "reconnect.backoff.ms": 20}
+            # From 2.10 on librdkafka bootstraps again when its only broker closes a connection, after which
+            # send_offsets_to_transaction can hang. Earlier versions refuse this key.
+            library = sys.modules.get("confluent_kafka")
+            if library is not None and library.libversion()[1] >= 0x020A0000:
+                config["metadata.recovery.strategy"] = "none"
+            return config
+        if style not in _STYLES:
+            raise ValueError(f"style is {style!r}: it must be one of librdkafka, {', '.join(_STYLES)}")
+        backoffs = {"retry_backoff_ms": 20} if style == "aiokafka" else _BACKOFFS
+        return {"bootstrap_servers": self.bootstrap_servers, **backoffs}
+
+    def messages(self, topic: str) -> list[Message]:
+        """Return the committed records of a topic, by partition and offset; none if the topic does not exist.
+
+        Parameters
+        ----------
+        topic : str
+            Its name.
+        """
+        return committed(self.bootstrap_servers, topic)
+
+    def __repr__(self) -> str:
+        """Show the address and the folder."""
+        return f"<Run at {self.bootstrap_servers} in {self.folder}>"
+
+
+def committed(bootstrap_servers: str, topic: str) -> list[Message]:
+    """Return the committed records of a topic, by partition and offset."""
+    with connect(bootstrap_servers, client_id=EXPLORER) as client:
+        if topic not in client.admin().list_topics(internal=True):
+            return []
+        with client.consumer(
+            topic,
+            auto_offset_reset="earliest",
+            isolation_level="read_committed",
+            fetch_max_wait_ms=10,
+            stop_at_end=True,
+        ) as consumer:
+            return sorted(consumer, key=lambda message: (message.partition, message.offset))

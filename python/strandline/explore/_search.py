@@ -1,0 +1,121 @@
+"""Chooses the points of a program from its runs, and the order in which schedules are tried.
+
+The order gives the smallest story first: single faults before pairs, and the first record before the second.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from itertools import chain, zip_longest
+from pathlib import PurePath
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from strandline.explore._schedule import AT_LINES, KINDS, Commit, Fault, Line, Nth
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping, Sequence
+
+    from strandline.explore._schedule import Kind, Point, Schedule
+
+T = TypeVar("T")
+
+# The program reports a line this many times. A line that reaches the limit is no steady line.
+MOST_HITS = 50
+# Of the other lines, this many passes with a record are points.
+MOST_WITH_RECORD = 3
+
+
+class Points(NamedTuple):
+    """The points that all runs without faults have in common.
+
+    `files` has the short name of each traced file, `steady` the lines that run equally often, `working` those that
+    run with a record, by their short names, and `varying` the names of the lines and requests that are no points.
+    """
+
+    points: list[Point]
+    files: dict[str, str]
+    steady: frozenset[tuple[str, int]]
+    working: frozenset[tuple[str, int]]
+    varying: list[str]
+
+
+def short_names(paths: Collection[str]) -> dict[str, str]:
+    """Return for each path its shortest end that no other one has."""
+    names = {}
+    for path in paths:
+        parts = PurePath(path).parts
+        ends = ("/".join(parts[-count:]) for count in range(1, len(parts)))
+        others = [other for other in paths if other != path]
+        names[path] = next((end for end in ends if not any(other.endswith(f"/{end}") for other in others)), path)
+    return names
+
+
+def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = ()) -> Points:
+    """Return the points of the runs without faults, whose lines have whole paths.
+
+    A line counts if it runs equally often in all of them, and is not `idle`. Of the other lines, the passes with a
+    record count.
+    """
+    lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
+    shared = set(runs[0]).intersection(*runs)
+    working = {point[:2] for point in shared if isinstance(point, Line) and point.has_record}
+    last = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
+    known = sorted(set(chain.from_iterable(last)))
+    steady = frozenset(
+        line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MOST_HITS
+    ).difference(idle)
+    files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
+    varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
+    # A commit of only some runs is still a point, because a commit of a later offset reaches it too.
+    seen = dict.fromkeys(chain.from_iterable(runs))
+    varying += [str(point) for point in seen if isinstance(point, Nth) and point not in shared]
+    points = [point for point in seen if point in shared or isinstance(point, Commit)]
+    return Points(named(points, files, steady), files, steady, frozenset((files[a], b) for a, b in working), varying)
+
+
+def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
+    """Return the requests, the steady lines, and the other lines' passes with a record; files get short names."""
+    return [
+        point._replace(file=files[point.file]) if isinstance(point, Line) else point
+        for point in points
+        if not isinstance(point, Line) or (point.file in files and (point[:2] in steady) != point.has_record)
+    ]
+
+
+def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
+    """Return the names of lines that have never run, with ranges for those that follow each other."""
+    files, names = short_names({file for file, _ in lines}), []
+    for file, line in sorted(lines):
+        if (file, line - 1) not in lines:
+            names.append(f"{files[file]}:{line}")
+        elif (file, line + 1) not in lines:
+            names[-1] += f"-{line}"
+    return names
+
+
+def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collection[object] = ()) -> list[Fault]:
+    """Return all faults at these points: each kind in turn at the first pass of each line and API, then the second."""
+    passes: Counter[object] = Counter()
+    rounds: dict[int, dict[Kind, list[Fault]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
+    for point in points:
+        source = point[:3] if isinstance(point, Commit) else point[:2] if isinstance(point, Line) else point.api
+        passes[source] += 1
+        for kind in kinds:
+            is_possible = {"raise": source in working, "refuse": source == "Produce"}.get(kind, True)
+            if is_possible and (kind in AT_LINES) == isinstance(point, Line):
+                rounds[passes[source]][kind].append(Fault(kind, point))
+    return [fault for _, by_kind in sorted(rounds.items()) for fault in _in_turn(by_kind.values())]
+
+
+def pairs(
+    firsts: Iterable[tuple[Schedule, Sequence[Point]]], kinds: Collection[Kind], working: Collection[object] = ()
+) -> list[Schedule]:
+    """Return each schedule with one more fault, at the points that its run had afterwards.
+
+    The schedules take turns, so that a budget is spread over all of them.
+    """
+    return _in_turn([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
+
+
+def _in_turn(lists: Iterable[Sequence[T]]) -> list[T]:
+    return [item for items in zip_longest(*lists) for item in items if item is not None]

@@ -1,0 +1,217 @@
+"""The fork server: a process that imports the program once, and forks an instance of it for each order.
+
+The test's process has a broker with threads, so it cannot fork. Orders arrive as pickles on the standard input. Each
+instance leads a process group, which is killed when the instance ends, and when the test's end of the pipe closes.
+On Linux the server also adopts and kills the processes that have left such a group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import faulthandler
+import functools
+import gc
+import importlib
+import importlib.util
+import inspect
+import os
+import pickle
+import re
+import signal
+import sys
+import types
+from contextlib import suppress
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+from strandline._strandline import _commit_soon
+from strandline.explore import _clients as clients
+from strandline.explore._tracer import Order, Tracer, emit, give_up
+
+# Set in the server and its children.
+INSIDE = "STRANDLINE_EXPLORED"
+# An instance prints the stacks of its threads when it gets this signal. Windows lacks it, and starts no instance.
+STACK = 0 if sys.platform == "win32" else signal.SIGUSR2
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
+
+
+def _import(name: str, file: str) -> None:
+    """Import a module, also a script or a test that pytest has imported by its path."""
+    if name != "__main__":
+        with suppress(ImportError, ValueError):
+            found = importlib.util.find_spec(name)
+            if found and found.origin and os.path.realpath(found.origin) == os.path.realpath(file):
+                importlib.import_module(name)
+                return
+    spec = importlib.util.spec_from_file_location("__explored__" if name == "__main__" else name, file)
+    if spec is None or spec.loader is None:
+        raise ImportError(f"could not import {name} from {file}")
+    module = sys.modules[name] = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    # Unpickling imports the packages above a module too.
+    parent = name
+    while parent := parent.rpartition(".")[0]:
+        sys.modules.setdefault(parent, types.ModuleType(parent))
+    spec.loader.exec_module(module)
+
+
+def serve() -> None:
+    """Load the program, and execute orders until the test's process closes the pipe."""
+    pipe = Connection(os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    parent, sys.path[:], modules, pickled, traced = pipe.recv()
+    clients.install()
+    for name, file in modules:
+        _import(name, file)
+    program = pickle.loads(pickled)
+    # Otherwise the collector of each instance would copy all pages of the server.
+    gc.freeze()
+    server = os.getpid()
+    with pipe:
+        pipe.send(True)
+        order = _fork_on_orders(pipe, parent)
+    if order is not None:
+        # The instance ends as any Python program does: threads are joined, and exit handlers run.
+        _be_instance(program, order, traced, server)
+
+
+def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
+    """Return its order in each new instance, and `None` in the server at its end."""
+    # The file of events names an instance.
+    children: dict[Path, int] = {}
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    # Processes that the import has started serve all instances.
+    shared = _child_processes()
+    with suppress(EOFError, ConnectionError):
+        while os.getppid() == parent:
+            _reap(children, os.WNOHANG, shared)
+            match pipe.poll(0.01) and pipe.recv():
+                case Order() as order:
+                    if not (pid := _fork()):
+                        return order
+                    children[order.file("events")] = pid
+                case (events, number, is_for_group) if events in children:
+                    _signal(children[events], number, is_for_group)
+    for pid in children.values():
+        _signal(pid, signal.SIGKILL, True)
+    _reap(children, 0, set())
+    _kill_orphans(set())
+    return None
+
+
+def _fork() -> int:
+    sys.stdout.flush()
+    sys.stderr.flush()
+    pid = os.fork()
+    # Both processes do this, so that the group exists whichever runs first.
+    with suppress(PermissionError, ProcessLookupError):
+        os.setpgid(pid, 0)
+    return pid
+
+
+def _signal(pid: int, number: int, is_for_group: bool) -> None:
+    # macOS refuses a signal to a group that has only ended processes.
+    with suppress(ProcessLookupError, PermissionError):
+        (os.killpg if is_for_group else os.kill)(pid, number)
+
+
+def _prctl(option: int, value: int) -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value))
+
+
+def _child_processes() -> set[int]:
+    """Return the children of this process; none on a system without `/proc`."""
+    children, own = set(), os.getpid()
+    for name in filter(str.isdigit, os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()):
+        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
+            if int(stat.read().rpartition(b")")[2].split()[1]) == own:
+                children.add(int(name))
+    return children
+
+
+def _kill_orphans(spared: set[int]) -> None:
+    """Kill the other children of the server. It adopts their children then, and kills those too."""
+    spared = set(spared)
+    while orphans := _child_processes() - spared:
+        for pid in orphans:
+            try:
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+            except OSError:
+                spared.add(pid)
+
+
+def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
+    for events, pid in list(children.items()):
+        ended, status = os.waitpid(pid, options)
+        if ended:
+            del children[events]
+            _signal(pid, signal.SIGKILL, True)
+            _kill_orphans({*children.values(), *shared})
+            # The run's folder may be deleted already.
+            with suppress(FileNotFoundError), open(events, "ab") as file:
+                emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
+
+
+def _be_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    # The instance adopts its own daemons, so that the server gets only those of instances that have ended.
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    if os.getppid() != server:
+        os._exit(1)
+    output = os.open(order.file("output"), os.O_WRONLY | os.O_APPEND)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    values = {"bootstrap_servers": order.run.bootstrap_servers, "folder": str(order.run.folder)}
+    os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
+    if isinstance(program, list):
+        for name, value in values.items():
+            program = [argument.replace(f"{{{name}}}", value) for argument in program]
+        # Python ignores this signal, and a command would inherit that.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        os.execvp(program[0], program)
+    events = os.open(order.file("events"), os.O_WRONLY | os.O_APPEND)
+    faulthandler.register(STACK, file=os.open(order.file("stack"), os.O_WRONLY), all_threads=True)
+
+    @functools.cache
+    def stop_file() -> Path:
+        emit(events, "reads stopping")
+        if not order.traces:
+            # The program ends its work by itself, so there is no need to follow it.
+            sys.settrace(None)
+            clients.Watch.tracer = None
+        return order.file("stop")
+
+    try:
+        order.run._is_stopping = lambda: os.path.exists(stop_file())
+        arguments = [order.run] if takes_run(program) else []
+        if not order.keeps_timers:
+            _commit_soon()
+        clients.Watch.tracer = Tracer(events, traced, order)
+        clients.Watch.tracer.start()
+    except Exception:
+        give_up(events)
+    try:
+        result = program(*arguments)
+        if inspect.iscoroutine(result):
+            asyncio.run(result)
+    finally:
+        sys.settrace(None)
+
+
+def takes_run(program: Any) -> bool:
+    """Return whether a function gets the `Run`. An optional parameter, as in `main(argv=None)`, must name it."""
+    try:
+        signature = inspect.signature(program)
+        [name] = signature.bind(None).arguments
+    except (TypeError, ValueError):
+        return False
+    first = signature.parameters[name]
+    if first.kind is first.VAR_POSITIONAL:
+        # A decorator's wrapper passes it on, but a command of click would parse it.
+        return inspect.isfunction(program)
+    return first.default is first.empty or name == "run" or re.search(r"\bRun\b", str(first.annotation)) is not None

@@ -1,0 +1,86 @@
+"""The steps of a run as sentences: from the last poll before its first fault to the effect of its last one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from strandline.explore._schedule import COMMITS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from strandline.results import Request
+
+_LONGEST = 16
+# The error of the fault "refuse", which no client retries.
+REFUSAL = "INVALID_RECORD"
+_FAULTS = {
+    "refused": "the broker refuses the request that {}",
+    "held": "the broker does not get the request that {}",
+    "response held": "the broker executes the request that {}, and has not responded yet",
+    "response lost": "the broker executes the request that {}, and its response is lost",
+}
+
+
+class Step(NamedTuple):
+    """Something that happened. A "fault" begins a story, and an "end" is its result: a restart."""
+
+    place: float
+    """Its place among the numbers of the broker's requests."""
+    kind: Literal["poll", "request", "fault", "end"]
+    text: str
+
+
+def _action(row: Request, has_one_input: bool) -> str | None:
+    partition = f"{row.topic}[{row.partition}]"
+    if row.api == "Produce":
+        records = f"{row.records} record{'' if row.records == 1 else 's'}"
+        return f"writes {records} to {partition}" + (
+            "" if row.offset is None or row.error else f" at offset {row.offset}"
+        )
+    if row.api in COMMITS:
+        offset = f"offset {row.offset}" + ("" if has_one_input else f" of {partition}")
+        return f"commits {offset}" if row.api == "OffsetCommit" else f"adds {offset} to its transaction"
+    if row.api == "EndTxn":
+        return "ends its transaction"
+    if row.api == "ShareAcknowledge" and row.offset is not None:
+        return f"acknowledges {partition} offset {row.offset}"
+    return f"is {row.api}" if row.fault else None
+
+
+def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
+    """Return the steps for the program's writes. `stalls` are the places between which it was slow."""
+    steps: list[Step] = []
+    for row in rows:
+        action = _action(row, has_one_input)
+        # A request that waits after a held one has had no effect.
+        if action is None or not (row.done or row.fault):
+            continue
+        if row.fault:
+            text = _FAULTS.get("refused" if row.error == REFUSAL else row.fault, "the program {}")
+            steps.append(Step(row.number, "fault", text.format(action)))
+            continue
+        is_stalled = any(start <= row.number <= end for start, end in stalls)
+        text = f"its client {action} in the background" if is_stalled else f"the program {action}"
+        text += f", which fails with {row.error}" if row.error else ""
+        # Some clients commit the same offset at each tick of their timer.
+        if not steps or steps[-1].text != text or row.api != "OffsetCommit":
+            steps.append(Step(row.number, "request", text))
+    return steps
+
+
+def story(steps: Iterable[Step]) -> list[str]:
+    """Return the steps that explain a run."""
+    ordered = sorted(steps, key=lambda step: step.place)
+    marks = [at for at, step in enumerate(ordered) if step.kind in ("fault", "end")]
+    if not marks:
+        return []
+    polls = [at for at, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
+    first = polls[-1] if polls else max(marks[0] - 2, 0)
+    # If the program lives on, its next steps show the effect.
+    after = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
+    texts = [step.text for step in [*ordered[first : marks[-1] + 1], *after[:3]]]
+    if len(texts) > _LONGEST:
+        half = _LONGEST // 2
+        return [*texts[:half], f"({len(texts) - 2 * half} more steps)", *texts[-half:]]
+    return texts

@@ -1,0 +1,204 @@
+"""In the program's process: reports the lines of the user's files as they run, and applies a fault at one of them.
+
+It uses `sys.settrace`, so neither coverage nor a debugger sees the program's process. The test's process is not traced.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import itertools
+import json
+import os
+import signal
+import socket
+import struct
+import sys
+import sysconfig
+import threading
+import traceback
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
+
+from strandline.explore import _tasks as tasks
+from strandline.explore._schedule import Line
+from strandline.explore._search import MOST_HITS, MOST_WITH_RECORD
+from strandline.explore._traffic import EXPLORER
+from strandline.explore._work import Work, actor
+
+if TYPE_CHECKING:
+    from asyncio import Task
+    from collections.abc import Callable, Sequence
+    from types import CodeType, FrameType
+
+    from strandline.explore._run import Run
+    from strandline.explore._schedule import Fault
+
+_LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
+
+
+class Order(NamedTuple):
+    """The request to start an instance of the program, with a fault at a line or without one."""
+
+    prefix: Path
+    run: Run
+    fault: Fault | None
+    traces: bool
+    keeps_timers: bool
+
+    def file(self, name: Literal["events", "output", "stack", "work", "stop", "held"]) -> Path:
+        """Return one of the files that the instance shares with the test."""
+        return self.prefix.with_suffix(f".{name}")
+
+
+class InjectedError(Exception):
+    """The exception of the fault "raise"."""
+
+
+def _injected() -> type[Exception]:
+    """Return an `InjectedError` that is also the `OperationalError` of each imported database driver (PEP 249)."""
+    kind: type = InjectedError
+    for module in list(sys.modules.values()):
+        # `getattr` could import a lazy module. Python refuses two base classes with different layouts.
+        with suppress(AttributeError, KeyError, TypeError):
+            if "apilevel" in (names := object.__getattribute__(module, "__dict__")):
+                kind = type(kind.__name__, (kind, names["OperationalError"]), {})
+    return kind
+
+
+def emit(descriptor: int, event: str, **values: object) -> None:
+    """Append an event to the file that the test reads. One write keeps the lines of several processes apart."""
+    os.write(descriptor, json.dumps({"event": event, **values}).encode() + b"\n")
+
+
+def give_up(descriptor: int) -> NoReturn:
+    """Report the current exception as the explorer's own, and end before the program can catch it."""
+    emit(descriptor, "error", text=traceback.format_exc())
+    os._exit(1)
+
+
+class Tracer:
+    """Traces the files outside the installed packages, and the files and folders in `also`."""
+
+    def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
+        """Report to the file descriptor `events`. If the order has no `traces`, only the work is followed."""
+        self._events, self.order = events, order
+        self.work = Work(os.open(order.file("work"), os.O_WRONLY))
+        self._also = [os.path.realpath(path) for path in also]
+        self._also_named = set(also)
+        self._fault = order.fault
+        self._pid = os.getpid()
+        self._is_traced = functools.cache(self._selects)
+        self._functions: set[CodeType] = set()
+        self._hits: Counter[tuple[str, int, bool]] = Counter()
+        # After which poll each line has last run, and the lines that run after each empty poll.
+        self._rounds: dict[tuple[str, int], int] = {}
+        self._idle: set[tuple[str, int]] = set()
+        self._marks = itertools.count()
+        # The task that stalls when it next calls a library that can suspend it.
+        self._slow_task: Task[Any] | None = None
+
+    def polled(self, consumer: object, records: list[str]) -> None:
+        """Note the records that a poll returns."""
+        if os.getpid() != self._pid:
+            return
+        self.work.polled(consumer, bool(records))
+        if records and self.order.traces:
+            self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
+
+    def _mark(self, event: str, **values: object) -> None:
+        """Report an event, and give it a place in the broker's list by a request whose client id names it."""
+        if (number := next(self._marks)) > 10 * MOST_HITS and event == "poll":
+            return
+        host, _, port = self.order.run.bootstrap_servers.rpartition(":")
+        name = f"{EXPLORER} {self._pid} {number}".encode()
+        with socket.create_connection((host, int(port))) as broker:
+            # This is ApiVersions in version 0.
+            broker.sendall(struct.pack(">ihhih", 10 + len(name), 18, 0, 0, len(name)) + name)
+            broker.recv(1)
+        emit(self._events, event, mark=name.decode(), **values)
+
+    def start(self) -> None:
+        """Trace this thread and all new ones."""
+        threading.settrace(self._call)
+        sys.settrace(self._call)
+
+    def _call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
+        code = frame.f_code
+        is_traced = self._is_traced(file := code.co_filename)
+        if self._slow_task is not None and not is_traced and actor() is self._slow_task:
+            is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
+            if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+                tasks.stall(self._slow_task)
+        # A comprehension would count the line that contains it again, but only before Python 3.12. A process that the
+        # program forks has no points.
+        if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
+            return None
+        if self.order.traces and code not in self._functions:
+            self._functions.add(code)
+            for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
+                emit(self._events, "function", file=file, line=line)
+        self.work.enters()
+        return self._line
+
+    def _selects(self, file: str) -> bool:
+        if file.startswith("<"):
+            return file in self._also_named
+        path = Path(file).resolve()
+        is_library = {"site-packages", "dist-packages"} & {*path.parts} or any(map(path.is_relative_to, _LIBRARIES))
+        return not is_library or any(map(path.is_relative_to, self._also))
+
+    def _line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
+        if os.getpid() != self._pid:
+            return self._line
+        try:
+            if event == "line" and self.order.traces:
+                self._at_line(frame)
+            elif event == "return":
+                self.work.leaves()
+        except Exception as error:
+            # The program's signal handlers and its recursion can raise an exception here too.
+            files = (inner.f_code.co_filename for inner, _ in traceback.walk_tb(error.__traceback__))
+            if isinstance(error, RecursionError | InjectedError) or any(map(self._selects, files)):
+                raise
+            give_up(self._events)
+        return self._line
+
+    def _at_line(self, frame: FrameType) -> None:
+        file, line = key = frame.f_code.co_filename, frame.f_lineno
+        count, empty = self.work.rounds.get(who := actor(), (0, 0))
+        if empty > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
+            self._idle.add(key)
+            emit(self._events, "idle", file=file, line=line)
+        self._rounds[key] = count
+        passes = []
+        for has_record in {False, self.work.has_record(who)}:
+            number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
+            passes.append((line, number, has_record))
+            if number <= (MOST_WITH_RECORD if has_record else MOST_HITS):
+                emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
+        if (fault := self._fault) and isinstance(point := fault.point, Line):  # noqa: SIM102
+            if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
+                self._fault = None
+                self._apply(fault, frame)
+
+    def _apply(self, fault: Fault, frame: FrameType) -> None:
+        entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+        if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
+            # The line of a `with` runs again at the block's end. No real error skips `__exit__` there.
+            return
+        task = tasks.awaiting(frame) if fault.kind == "stall" else None
+        self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
+        if task is not None:
+            # Blocking the thread would also stop the timers of a client in the same event loop.
+            self._slow_task = task
+        elif fault.kind == "stall":
+            threading.Event().wait()
+        elif fault.kind == "raise":
+            # Python stops tracing this thread, so the returns of its functions are not seen.
+            self.work.ends(actor())
+            raise _injected()("the explorer raises this, as a failed write would")
+        else:
+            os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

@@ -1,0 +1,171 @@
+"""What the broker's list of requests shows about a run: the program's inputs, outputs, points and progress.
+
+The numbers of that list are the only order in a run. The program's own events get a place in it by a request that marks
+them, so no two clocks are compared.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline.explore._schedule import COMMITS, WRITES, Commit, Nth
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline.explore._schedule import Point
+    from strandline.results import Request
+
+# The `client.id` of the explorer's own requests begins with this.
+EXPLORER = "strandline-explorer"
+_FETCHES = ("Fetch", "ShareFetch")
+
+
+class Input(NamedTuple):
+    """A partition that a group of the program reads."""
+
+    group_id: str
+    topic: str
+    partition: int
+    is_queue: bool
+
+
+class Traffic:
+    """The requests of the program in one run."""
+
+    def __init__(self) -> None:
+        """Begin without requests."""
+        # The number from which `add` needs the broker's list: earlier requests do not change any more.
+        self.start = 0
+        self.last = -1
+        self.marks: dict[str, int] = {}
+        self.has_transactions = False
+        self.last_produce = -1
+        self._requests: dict[int, list[Request]] = {}
+        self._open: list[Request] = []
+        self._broken: set[int] = set()
+        self._taken: set[int] = set()
+        # The first and the last request that has named each group.
+        self.groups: dict[str, tuple[int, int]] = {}
+        self._fetches: list[int] = []
+        self._fetched: set[tuple[str, int]] = set()
+        self._inputs: set[Input] = set()
+        self._news: set[tuple[object, ...]] = set()
+
+    def add(self, rows: Iterable[Request]) -> bool:
+        """Take the rows from `start` on. Return whether they show progress: idle polls and repeated commits do not."""
+        requests: dict[int, list[Request]] = {}
+        for row in rows:
+            requests.setdefault(row.number, []).append(row)
+        # A request of a killed instance is never done, so the broker's list is only read for a while after it.
+        self.last = max(requests, default=self.last)
+        self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
+        self.start = min((row.number for row in self._open), default=self.last + 1)
+        known = len(self._news)
+        for number, parts in requests.items():
+            if parts[0].client_id.startswith(EXPLORER):
+                self.marks[parts[0].client_id] = number
+            elif self._requests.get(number) != parts:
+                if number not in self._requests and parts[0].api in _FETCHES:
+                    self._fetches.append(number)
+                self._requests[number] = parts
+                for row in parts:
+                    self._note(row)
+        return len(self._news) > known
+
+    def has_requests(self) -> bool:
+        """Return whether the program has sent a request to the cluster of this run."""
+        return bool(self._requests)
+
+    def _note(self, row: Request) -> None:
+        self.has_transactions |= row.transactional_id is not None
+        if row.fault:
+            self._broken.add(row.connection)
+        if row.group_id is not None:
+            first, last = self.groups.get(row.group_id, (row.number, 0))
+            self.groups[row.group_id] = first, max(last, row.number)
+        if row.topic is not None and row.partition is not None:
+            if row.api == "Fetch":
+                self._fetched.add((row.topic, row.partition))
+            elif row.group_id is not None and row.api in (*COMMITS, "OffsetFetch", "ShareFetch"):
+                self._inputs.add(Input(row.group_id, row.topic, row.partition, row.api == "ShareFetch"))
+        if row.api == "Produce":
+            self.last_produce = max(self.last_produce, row.number)
+        if row.api == "OffsetCommit":
+            self._news.add((row.group_id, row.topic, row.partition, row.offset, row.error))
+        elif row.api in WRITES or row.api == "SyncGroup" or (row.api in _FETCHES and row.records):
+            self._news.add((row.number, row.done))
+
+    def inputs(self) -> set[Input]:
+        """Return the partitions whose offsets a group uses, and the fetched partitions of the same topics."""
+        return self._inputs | {
+            known._replace(partition=partition)
+            for known in self._inputs
+            for topic, partition in self._fetched
+            if topic == known.topic
+        }
+
+    def current_inputs(self, usual: frozenset[Input], since: int, has_new_groups: bool) -> frozenset[Input]:
+        """Return the inputs, without those of groups that the instance that started after `since` has replaced.
+
+        `usual` are those of the groups that all runs without faults have. If these runs had no other groups, a usual
+        id may still be one that changes slowly, such as the time.
+        """
+        inputs = usual | self.inputs()
+        usual_groups = {known.group_id for known in usual}
+        new = {group for group, (first, _) in self.groups.items() if first > since} - usual_groups
+        taken = {known.topic for known in inputs if known.group_id in new}
+        kept = new | {group for group in usual_groups if has_new_groups or self.groups.get(group, (-1, -1))[1] > since}
+        return frozenset(known for known in inputs if known.group_id in kept or known.topic not in taken)
+
+    def topics(self) -> set[str]:
+        """Return the topics that the program has read or written."""
+        return {*(topic for topic, _ in self._fetched), *(known.topic for known in self._inputs), *self.written()}
+
+    def written(self) -> list[str]:
+        """Return the topics that the program has written to."""
+        return sorted({row.topic for row in self.writes() if row.api == "Produce" and row.topic and not row.error})
+
+    def writes(self) -> list[Request]:
+        """Return the rows of the requests that can be points."""
+        return [row for parts in self._requests.values() if parts[0].api in WRITES for row in parts]
+
+    def take_interrupted(self, api: str, fault: str) -> int | None:
+        """Return the next request that got this fault, each only once. A response is only taken from a done request."""
+        for number, (row, *_) in self._requests.items():
+            if (row.api, row.fault) == (api, fault) and (row.done or fault == "held") and number not in self._taken:
+                self._taken.add(number)
+                return number
+        return None
+
+    def has_in_flight(self, since: int) -> bool:
+        """Return whether the broker is at work on a later write or join. One behind a fault may never be done."""
+        waiting = (row for row in self._open if row.api in (*WRITES, "JoinGroup", "SyncGroup"))
+        return any(row.number > since and row.connection not in self._broken for row in waiting)
+
+    def first_fetch(self, since: int = -1) -> int | None:
+        """Return the first fetch after this request."""
+        return next((number for number in self._fetches if number > since), None)
+
+    def points(self, since: int, until: float, after: float = -1) -> list[Point]:
+        """Return the requests of the instance between `since` and `until` that follow its first fetch and `after`."""
+        after = max(after, self.first_fetch(since) or -1)
+        counts: Counter[str] = Counter()
+        points: dict[Point, Request] = {}
+        for parts in self._requests.values():
+            api = parts[0].api
+            if api not in WRITES or not since < parts[0].number <= until:
+                continue
+            counts[api] += 1
+            if api not in COMMITS:
+                points[Nth(api, counts[api])] = parts[0]
+                continue
+            commits = (
+                Commit(api, row.topic, row.partition, row.offset)
+                for row in parts
+                if row.topic is not None and row.partition is not None and row.offset
+            )
+            if new := next((commit for commit in commits if commit not in points), None):
+                points[new] = parts[0]
+        return [point for point, row in points.items() if row.number > after]

@@ -1,0 +1,420 @@
+"""Supervises one run: starts the program, applies the faults of a schedule, and decides when the run has ended.
+
+The work is finished when `done` says so, or when the program's groups have committed their inputs to the end. The
+program is stopped once the broker has no request of it in flight. After a kill or a failure it is started again, as a
+supervisor would do it.
+
+A run is a generator that yields to wait for a tick, so the test's thread supervises all runs. Ticks are the only clock,
+and a busy machine delays them as it delays the program.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import linecache
+import math
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import dropwhile, repeat, takewhile
+from typing import TYPE_CHECKING, Any
+
+from strandline._strandline import connect
+from strandline.errors import InvalidRequestError
+from strandline.explore import _offsets as offsets
+from strandline.explore._launcher import Instance
+from strandline.explore._report import ExplorationError
+from strandline.explore._rules import Habits, Rules
+from strandline.explore._run import Run
+from strandline.explore._schedule import Commit, Line, for_one_instance, name_of
+from strandline.explore._server import STACK
+from strandline.explore._story import REFUSAL, Step, of_requests, story
+from strandline.explore._tracer import Order
+from strandline.explore._traffic import EXPLORER, Input, Traffic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+    from pathlib import Path
+
+    from strandline._strandline import Cluster, RequestFault
+    from strandline.explore._launcher import Launcher
+    from strandline.explore._schedule import Fault, Point, Schedule
+
+# How often a run is looked at, in seconds.
+TICK = 0.02
+_RESTARTS = 5
+_NEEDS_DONE = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
+_NEEDS_ADDRESS = "\nit has sent no request to this run's cluster: it must take the address from run.config"
+# The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
+_LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
+_AT_LINES = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
+
+
+class _Stuck(Exception):
+    """The run cannot end; the arguments are the reason, and advice if there is any."""
+
+
+class Trial:
+    """One run on a cluster of its own."""
+
+    def __init__(self, cluster: Cluster, launcher: Launcher, folder: Path, rules: Rules, habits: Habits) -> None:
+        """Prepare a run that keeps its files in `folder`; `close` must follow."""
+        self._cluster, self._launcher, self._folder = cluster, launcher, folder
+        self._rules, self._habits = rules, habits
+        (folder / "run").mkdir()
+        self.run = Run(cluster.bootstrap_servers, folder / "run")
+        with suppress(InvalidRequestError):
+            self.run.schema_registry_url = cluster.schema_registry_url
+        self._broker = cluster.brokers[0]
+        self._client = connect(cluster.bootstrap_servers, client_id=EXPLORER)
+        self._admin = self._client.admin()
+        self.traffic = Traffic()
+        self.instances: list[Instance] = []
+        self._zombie: Instance | None = None
+        self._replaced: Instance | None = None
+        self._raised: Instance | None = None
+        self.pending: list[Fault] = []
+        self._armed: dict[Fault, RequestFault] = {}
+        self._steps: list[Step] = []
+        self._stalls: list[tuple[float, float]] = []
+        self.schedule: Schedule = ()
+        # Why the run has not ended, and whether the program has still ended in an orderly way on request.
+        self.stuck, self.has_yielded = "", False
+        # Whether it has committed its inputs to the end, and whether it got SIGTERM while it seemed to be working.
+        self.reaches_end = self.is_cut = False
+        # The instance and the request after which a further fault could come.
+        self._after = 0, -1
+        self._failures = 0
+        self._ended_at: list[offsets.Position] | None = None
+        # These are sums of ticks. A silence has no progress, and a rest has no record in work either.
+        self._silence = self._rest = self._startup = self.longest_pause = 0.0
+        self.pace = habits.pace
+        self._age = self._progressed_at = self._checked_at = 0.0
+        self._finished_at = math.inf
+
+    def close(self) -> None:
+        """Kill what is left of the program."""
+        for instance in self._living():
+            instance.signal(signal.SIGKILL)
+        self._client.close()
+
+    def play(self, schedule: Schedule) -> Iterator[None]:
+        """Run the program with these faults to its end. The caller waits for `TICK` after each item."""
+        self.schedule, self.pending = schedule, list(schedule)
+        self._broker.record_requests()
+        try:
+            for _ in self._supervise():
+                yield
+                self._tick()
+        except _Stuck as reason:
+            yield from self._give_up(*reason.args)
+        self.reaches_end = not schedule and self._is_at_end()
+
+    def ask(self, function: Callable[[Run], Any]) -> Any:
+        """Return the result of one of the test's functions, which may use a connection of the test's thread."""
+        try:
+            if asyncio._get_running_loop() is None:
+                return function(self.run)
+            # In the thread of an event loop the function could not call `asyncio.run`.
+            with ThreadPoolExecutor(1) as pool:
+                return pool.submit(function, self.run).result()
+        except Exception as error:
+            if not self.schedule:
+                raise
+            name = name_of(self.schedule)
+            lines = [f'the run with the schedule "{name}" cannot be judged: {type(error).__name__}: {error}']
+            lines += [f"  {number}. {step}" for number, step in enumerate(self.story(), 1)]
+            lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
+            raise ExplorationError("\n".join(lines)) from error
+
+    def story(self) -> list[str]:
+        """Return what has happened so far."""
+        return story([*self._steps, *of_requests(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
+
+    def _supervise(self) -> Iterator[None]:
+        self._start()
+        while (yield from self._apply_faults(self.instances[-1])) or not self._step(self.instances[-1]):
+            yield
+        while self.traffic.has_transactions and offsets.abort_transactions(self._admin):
+            yield
+
+    def _step(self, current: Instance) -> bool:
+        """Act on what the last tick has shown. Return whether the run has ended."""
+        # The stop may reach a program that is already ending because of the fault "raise".
+        has_failed = bool(current.exit_code) and current is self._raised
+        has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
+        if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
+            if not self._living():
+                return not self._restarts(current)
+            # The second instance may have ended at a lock that the zombie holds, which does the work then.
+            if self._replaced is not current:
+                self._replaced = current
+                offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+                self._note("fault", f"the second instance {current.ending()}")
+            self._wake()
+            has_ended = False
+        if not self._living():
+            return True
+        if self._zombie is not None:
+            # The zombie may block the second instance, with an open transaction or a lock.
+            if self._is_settled(has_ended) or self._silence > 3 * (self._habits.quiet + self._startup):
+                self._wake()
+        elif any(not instance.is_stopped for instance in self._living()) and self._is_settled(has_ended):
+            for instance in self._living():
+                instance.stop()
+            self._progress()
+        return False
+
+    def _wake(self) -> None:
+        if self._zombie is not None:
+            self._note("fault", "the first instance goes on")
+            self._zombie.signal(signal.SIGCONT)
+            self._zombie = None
+
+    def _tick(self) -> None:
+        self._launcher.check()
+        rules, current = self._rules, self.instances[-1]
+        # Events are read first, so that their marks and the requests before an exit are known with them.
+        events = [event for instance in self.instances for event in instance.poll()]
+        has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
+        has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
+        works = self.traffic.last_produce > produced
+        for event in events:
+            if event["event"] == "poll":
+                self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
+            elif event["event"] == "line":
+                works |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
+            works |= event["event"] in ("poll", "fault", "exit")
+        self._age += TICK
+        self._startup += TICK * (not has_begun)
+        if works or has_requests:
+            if has_begun and not (self.schedule or current.is_stopped):
+                self.longest_pause = max(self.longest_pause, self._silence)
+                self.pace = max(self.pace, self._rest * works)
+            self._progress()
+        elif not self.traffic.has_in_flight(current.since):
+            self._silence += TICK
+            self._rest = 0.0 if any(instance.has_record for instance in self._living()) else self._rest + TICK
+        # While the explorer delays the stop of a finished program, that program is not stuck.
+        is_waiting = self._finished_at < self._age and not current.is_stopped
+        if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
+            advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
+            advice = advice if self.traffic.has_requests() else _NEEDS_ADDRESS
+            raise _Stuck(f"it has made no progress for {rules.timeout:g} s", advice)
+        if self._age > rules.longest:
+            raise _Stuck(f"it has not finished after {rules.longest:g} s")
+
+    def _progress(self) -> None:
+        self._silence = self._rest = 0.0
+        self._progressed_at = self._age
+
+    def _living(self) -> list[Instance]:
+        return [instance for instance in self.instances if instance.exit_code is None]
+
+    def _inputs(self) -> frozenset[Input]:
+        if not self.schedule:
+            return frozenset(self.traffic.inputs())
+        since = self.instances[-1].since
+        return self.traffic.current_inputs(self._habits.inputs, since, self._habits.has_new_groups)
+
+    def _now(self) -> int:
+        """Return the number of the broker's last request."""
+        self.traffic.add(self._broker.requests(self.traffic.start))
+        return self.traffic.last
+
+    def _note(self, kind: Any, text: str) -> None:
+        self._steps.append(Step(self._now() + 0.5, kind, text))
+        self._progress()
+        self._finished_at = math.inf
+
+    def _start(self) -> None:
+        """Start an instance, and set the faults that it gets."""
+        faults = for_one_instance(tuple(self.pending))
+        at_responses = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
+        for fault in faults:
+            if isinstance(point := fault.point, Line) or fault in self._armed:
+                continue
+            interrupt = at_responses.get(fault.kind, self._broker.hold_requests)
+            # A commit that is sent again is the same point, so a pair may have it twice.
+            times = faults.count(fault)
+            if isinstance(point, Commit):
+                armed = interrupt(point.api, times, point.topic, partition=point.partition, min_offset=point.offset)
+            else:
+                armed = interrupt(point.api, times, skip=point.number - 1)
+            self._armed[fault] = armed
+        at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
+        prefix = self._folder / str(len(self.instances))
+        order = Order(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
+        self.instances.append(Instance(self._launcher, order, self._now()))
+
+    def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
+        """Complete the faults whose points were reached. Return whether there was one."""
+        for fault, armed in self._armed.items():
+            assert not isinstance(fault.point, Line)
+            number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
+            if number is None:
+                continue
+            self.pending.remove(fault)
+            if fault.kind != "lose" or fault not in self.pending:
+                del self._armed[fault]
+            self._after = len(self.instances) - (fault.kind == "lose"), number
+            if fault.kind == "refuse":
+                self._broker.fail_requests("Produce", REFUSAL, 1)
+                armed.end()
+            elif fault.kind != "lose":
+                if fault.kind == "hold":
+                    current.order.file("held").touch()
+                    yield from self._wait_quiet()
+                yield from self._kill(current)
+            return True
+        if (event := current.latest.pop("fault", None)) and current.order.fault:
+            self.pending.remove(current.order.fault)
+            yield from self._at_line(current, current.order.fault, event)
+        return event is not None
+
+    def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
+        assert isinstance(fault.point, Line)
+        source = linecache.getline(event["file"], fault.point.line).strip()
+        where = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
+        action = "is slow in the await at" if event["awaits"] else _AT_LINES[fault.kind]
+        place = self.traffic.marks[event["mark"]]
+        self._steps.append(Step(place, "fault", f"the program {action} {where}"))
+        self._after = len(self.instances), place
+        if fault.kind == "zombie":
+            self._wake()
+            self._zombie = current
+            offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+            self._note("end", f"its session ends, and a second instance starts{self._position()}")
+            self._start()
+        elif fault.kind == "stall":
+            yield from self._wait_quiet()
+            # If another thread goes on polling, the requests are the program's own.
+            if not any(step.kind == "poll" and step.place > place for step in self._steps):
+                self._stalls.append((place, self._now()))
+            yield from self._kill(current)
+        elif fault.kind == "kill":
+            yield from self._kill(current, "it")
+        else:
+            self._raised = current
+
+    def _wait_quiet(self) -> Iterator[None]:
+        """Let the program run on until it has done all that it can, because a kill at once would be a race."""
+        self._progress()
+        # A program that writes while it has no input is never quiet.
+        until = self._age + min(10 * self._habits.quiet, self._rules.timeout)
+        while self._silence < self._habits.quiet and self._age <= until:
+            yield
+
+    def _kill(self, current: Instance, subject: str = "the program is killed, and") -> Iterator[None]:
+        current.signal(signal.SIGKILL)
+        self._progress()
+        while current.exit_code is None:
+            yield
+        self._restart(subject)
+
+    def _restart(self, subject: str) -> None:
+        offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+        if self.traffic.has_transactions:
+            offsets.abort_transactions(self._admin)
+        self._note("end", f"{subject} starts again{self._position()}")
+        self._start()
+
+    def _restarts(self, current: Instance) -> bool:
+        """Start a program again that has ended too early, and return whether it was."""
+        if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
+            # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
+            before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
+            if before == self._ended_at:
+                return False
+        if not self.schedule:
+            raise _Stuck(f"it has ended with exit code {current.exit_code}")
+        self._failures += 1
+        if self._failures > _RESTARTS:
+            raise _Stuck(f"it has ended {self._failures} times before its work was done")
+        self._restart(f"the program {current.ending()}, and")
+        return True
+
+    def _position(self) -> str:
+        if self._habits.has_new_groups:
+            return ""
+        positions = offsets.positions(self._admin, self._inputs())
+        if len(positions) == 1:
+            return f" at offset {positions[0].offset}"
+        texts = [f"{name.topic}[{name.partition}] offset {offset}" for name, offset, _ in positions]
+        return f" at {', '.join(texts[:4])}{', ...' if len(texts) > 4 else ''}" if texts else ""
+
+    def _is_at_end(self) -> bool:
+        inputs = self._inputs()
+        if not inputs or not self._habits.topics <= {known.topic for known in inputs}:
+            return False
+        return not any(position.left for position in offsets.positions(self._admin, inputs))
+
+    def _is_finished(self) -> bool:
+        if self._rules.done is None:
+            return self._is_at_end()
+        # If work is lost, `done` may never be true.
+        is_over = bool(self.schedule) and self._rest > 2 * (self._habits.quiet + self.pace) and self._is_at_end()
+        return bool(self.ask(self._rules.done)) or is_over
+
+    def _is_settled(self, has_ended: bool) -> bool:
+        """Return whether the work is finished, and the program has rested for longer than it ever does at its work."""
+        rules, current = self._rules, self.instances[-1]
+        # A new instance may have work although its offsets are at the end, if it keeps positions of its own.
+        is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
+        if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
+            return False
+        # Reading the offsets takes several requests, and they seldom change without progress.
+        if self._age - self._checked_at > 16 * TICK or self._silence == TICK:
+            self._checked_at = self._age
+            self._finished_at = min(self._finished_at, self._age) if has_ended or self._is_finished() else math.inf
+        # The commit that has finished the work may be newer than the known requests, so one more tick must follow.
+        if self._finished_at >= self._age:
+            return False
+        # Unlike `run.stopping`, SIGTERM may end a program in the middle of what no offset shows.
+        is_signalled = any(instance.gets_sigterm for instance in self._living()) and self._zombie is None
+        pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
+        if self._rest >= pause:
+            return has_ended or self._is_finished()
+        is_patient = is_signalled and not self._habits.is_never_idle
+        is_overdue = self._age - self._finished_at > pause + (rules.timeout if is_patient else self._habits.quiet)
+        self.is_cut |= is_patient and is_overdue
+        return is_overdue
+
+    def points(self) -> list[Point]:
+        """Return the points of the instance that would get a further fault, from its first record on."""
+        at, after = self._after
+        if at == len(self.instances):
+            return []
+        instance, events = self.instances[at], self.instances[at].events
+        polls = [event for event in events if event["event"] == "poll"]
+        if polls or any(step.kind == "poll" for step in self._steps):
+            earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
+            events = list(dropwhile(lambda event: [event] != (earlier[-1:] or polls[:1]), events))
+        until = self.instances[at + 1].since if at + 1 < len(self.instances) else math.inf
+        lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
+        return [*lines, *self.traffic.points(instance.since, until, after)]
+
+    def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
+        """Note why the run is stuck, with the offsets, the stack and the output of the program."""
+        current = (self._living() or self.instances)[-1]
+        lines = [reason + (", although it was requested to stop" if current.is_stopped else "")]
+        lines += [
+            f"{name.topic}[{name.partition}] is committed up to offset {offset}, and has {left} more to read"
+            for name, offset, left in offsets.positions(self._admin, self._inputs())
+            if left
+        ]
+        ticks = math.ceil(min(self._rules.timeout, self._age) / TICK)
+        if not self._launcher.is_command and current.exit_code is None:
+            current.signal(STACK, group=False)
+            yield from takewhile(lambda _: not current.stack(), repeat(None, ticks))
+            yield
+            lines += ["its stack:", current.stack()]
+        if output := current.output():
+            lines += ["its output ends with:", output]
+        self.stuck = "\n".join(lines) + advice
+        # A program that still polls may only have skipped a duplicate without a commit.
+        is_polling = self._living() == self.instances[-1:] and not (current.gets_sigterm or current.is_stopped)
+        if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
+            current.stop()
+            yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))
+            self.has_yielded = current.exit_code == 0

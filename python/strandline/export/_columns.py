@@ -1,0 +1,67 @@
+"""Keeps the types of the columns the same from step to step. A column or a field of a struct may be added."""
+
+from __future__ import annotations
+
+import base64
+
+import pyarrow as pa
+
+from strandline._base.arrow import empty_table
+
+# The note that `_schemas/columns.py` gives to a required field of a model.
+_REQUIRED = b"strandline.required"
+
+
+def required(declared: pa.Schema) -> set[str]:
+    """Return the top-level fields of a declared schema that must not be null."""
+    return {field.name for field in declared if not field.nullable or _REQUIRED in (field.metadata or {})}
+
+
+def without_required(declared: pa.Schema) -> pa.Schema:
+    """Return the schema for the scan, which would otherwise warn that a required column is written as null."""
+    fields = []
+    for field in declared:
+        notes = dict(field.metadata or {})
+        notes.pop(_REQUIRED, None)
+        fields.append(pa.field(field.name, field.type, metadata=notes or None))
+    return pa.schema(fields, declared.metadata)
+
+
+def to_text(schema: pa.Schema) -> str:
+    """Return a schema as a state has it."""
+    return base64.b64encode(schema.serialize()).decode()
+
+
+def from_text(text: str | None) -> pa.Schema:
+    """Return the schema of a state; without one, a schema without fields."""
+    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else pa.schema([])
+
+
+def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
+    """Return rows with all known columns in their types, followed by the new columns.
+
+    Raises `ValueError` if a known type would have to change, because readers take the type of the first file.
+    """
+    for field in rows.schema:
+        if field.name in known.names and not _fits(known.field(field.name).type, field.type):
+            earlier = known.field(field.name).type
+            raise ValueError(f"column {field.name!r} was written as {earlier}, and has the type {field.type}")
+    if rows.schema.equals(known) or not known.names:
+        return rows
+    return pa.concat_tables([empty_table(known), rows], promote_options="permissive")
+
+
+def _fits(known: pa.DataType, new: pa.DataType) -> bool:
+    """Return whether a known type holds each value of a new one exactly, once it has the new fields of its structs."""
+    types = pa.types
+    if types.is_struct(known) and types.is_struct(new):
+        known_fields = {field.name: field.type for field in known}
+        return all(_fits(known_fields.get(field.name, field.type), field.type) for field in new)
+    if types.is_map(known) and types.is_map(new):
+        return _fits(known.key_type, new.key_type) and _fits(known.item_type, new.item_type)
+    if types.is_nested(known) and known.id == new.id and known.num_fields == 1:
+        return _fits(known.value_type, new.value_type)
+    for is_kind in (types.is_signed_integer, types.is_floating):
+        if is_kind(known) and is_kind(new):
+            return bool(new.bit_width <= known.bit_width)
+    return bool(known == new or types.is_null(new))

@@ -1,0 +1,109 @@
+"""The values of `partition_by`, and the names of their folders, which are `COLUMN=VALUE` as in Hive."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline.export._specs import OWN, TIMESTAMP, TimePart
+from strandline.scan._arrays import row_numbers
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline.export._specs import ExportSpec
+
+_NULL = "__HIVE_DEFAULT_PARTITION__"
+# The most bytes in the name of a folder, on all common file systems.
+_MAX_BYTES = 255
+
+
+def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
+    """Add a column for each `day` and `hour`, and check that each column of `partition_by` can name a folder."""
+    names = [name for name in rows.column_names if not name.startswith(OWN)]
+    for it in spec.partition_by:
+        column = it if isinstance(it, str) else it.column
+        if isinstance(it, TimePart) and column == "timestamp" and column not in names:
+            column = TIMESTAMP
+        elif column not in names:
+            raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")
+        kind = rows[column].type
+        if isinstance(it, TimePart):
+            if it.name in names:
+                raise ValueError(f"partition_by would add the column {it.name!r}, which the rows have already")
+            rows = rows.append_column(it.name, _time_part(it, rows[column]))
+        elif pa.types.is_nested(kind) or "binary" in str(kind):
+            raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot name a folder")
+    if {*names} <= {*spec.folder_names}:
+        raise ValueError("partition_by names all columns: at least one must remain for the files")
+    return rows
+
+
+def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
+    if pa.types.is_date(times.type):
+        times = times.cast(pa.timestamp("s"))
+    if not pa.types.is_timestamp(times.type):
+        advice = "declare it as a timestamp in the schema"
+        raise ValueError(f"partition_by has the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
+    # A timestamp with a zone is stored in UTC.
+    starts = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit=part.unit)
+    if part.unit == "day":
+        return starts.cast(pa.date32())
+    hours = pc.unique(starts)
+    return pc.strftime(hours, "%Y-%m-%d-%H").take(pc.index_in(starts, hours))
+
+
+def folder_name(column: str, value: str | None) -> str:
+    """Return the name of the folder for a value."""
+    return f"{_escaped(column)}={_NULL if value is None else _escaped(value)}"
+
+
+def _escaped(text: str) -> str:
+    """Return a text that any file system and any URL takes. Letters of all scripts stay, so that names stay short."""
+    escaped = "".join(it if it.isalnum() else quote(it, safe="") for it in text)
+    # Some readers take the text NULL for null, and Windows drops a dot at the end.
+    if escaped.lower() == "null":
+        return f"%{ord(escaped[0]):02X}{escaped[1:]}"
+    return escaped.removesuffix(".") + "%2E" if escaped.endswith(".") else escaped
+
+
+def misfits(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[pa.ChunkedArray, str]]:
+    """Yield the rows whose text cannot be read back from the name of a folder, each time as a mask and the reason."""
+    for column in spec.folder_names:
+        cells = rows[column]
+        if "string" not in str(cells.type):
+            continue
+        cells = cells.cast(pa.string())
+        for text in pc.unique(cells).drop_null().to_pylist():
+            # The library of Delta escapes each byte of other scripts, and stores an empty text as null.
+            name = folder_name(column, text) if spec.format == "parquet" else f"{column}={quote(text, safe='')}"
+            if len(name.encode()) > _MAX_BYTES:
+                problem = f"is too long for the name of a folder, which has at most {_MAX_BYTES} bytes"
+            elif text == _NULL or (spec.format == "delta" and not text):
+                problem = f"is {text!r}, which as the name of a folder means null"
+            else:
+                continue
+            yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
+
+
+def by_folder(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[list[str], pa.Table]]:
+    """Yield the path of each folder and its rows, in their order and without the columns that the path has."""
+    names = spec.folder_names
+    if not names:
+        yield [], rows
+        return
+    values = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
+    groups = values.group_by(names, use_threads=False).aggregate([(OWN, "list")])
+    numbers = groups[f"{OWN}_list"].combine_chunks()
+    rows = rows.drop_columns(names)
+    if groups.num_rows > 1:
+        # One copy for all folders: each `take` of a column in several chunks costs as much as the whole column.
+        rows = rows.take(numbers.flatten())
+    texts = [groups[name].cast(pa.string()).to_pylist() for name in names]
+    first = 0
+    for count, *of_folder in zip(pc.list_value_length(numbers).to_pylist(), *texts, strict=True):
+        yield list(map(folder_name, names, of_folder)), rows.slice(first, count)
+        first += count

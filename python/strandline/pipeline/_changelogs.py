@@ -1,0 +1,94 @@
+"""Stores `KeyedRows` in compacted topics: `NAME-state-INPUT` for a `state` input, `NAME-sessions` for cut sessions.
+
+A record's key is the row's identity, and its value is JSON. The pipeline's state has the offset of each topic from
+which its records count. So a reset empties all of them in one commit, whether or not their records are deleted.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from strandline._base.arrow import as_table
+from strandline._jobs.log import STATE_CONFIGS
+from strandline._jobs.origins import lineage_of, topic_id
+from strandline._schemas import to_arrow
+from strandline.pipeline._lanes import KEY, TIME, TOMBSTONE
+from strandline.pipeline._topics import retention_of
+
+if TYPE_CHECKING:
+    from strandline.pipeline._keyed import KeyedRows
+    from strandline.pipeline._writer import StepWriter
+
+# The field with the time from which `ttl` counts.
+_SINCE = "strandline.time"
+# The names of the types whose values JSON keeps exactly.
+_KEPT = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
+# Retention is off, because a reset allows deletion for a moment.
+_CONFIGS = {**STATE_CONFIGS, "retention.ms": -1, "retention.bytes": -1}
+
+
+def checked_schema(schema: Any) -> pa.Schema:
+    """Return the schema of a state, unless it has a type whose values JSON does not keep exactly."""
+
+    def check(name: str, kind: pa.DataType) -> None:
+        if not re.match(rf"({_KEPT})\b", str(kind)):
+            advice = "use booleans, numbers, text, bytes, dates, timestamps, or lists and structs of those"
+            raise TypeError(f"column {name!r} of the state has the type {kind}, which cannot be stored: {advice}")
+        for at in range(kind.num_fields):
+            check(name, kind.field(at).type)
+
+    fields = pa.schema([(it.name, it.type) for it in to_arrow(schema)])
+    for field in fields:
+        check(field.name, field.type)
+    return fields
+
+
+class Changelog:
+    """The topic of some rows by key."""
+
+    def __init__(
+        self, writer: StepWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
+    ) -> None:
+        """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
+        spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
+        self.writer = writer
+        writer.create(topic, partitions=1, config=_CONFIGS)
+        if retention_of(writer.client, topic) is not None:
+            writer.check_compacted(topic)
+        writer.once_known(lambda: writer.settle(topic))
+        offsets = self.topic.scan(columns=["offset"])
+        self.lineage = lineage_of(writer.client, offsets)
+        first, end = offsets.ranges[0]
+        self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
+        if saved is None:
+            return
+        if not self.lineage.continues(saved["id"]):
+            self.lineage.check_visible(spec.job, topic)
+        if not self.lineage.continues(saved["id"]) or first > self.first:
+            raise spec.needs_reset(f"topic {topic}, or its first records, were deleted")
+        if saved["key"] != key:
+            raise spec.needs_reset(f"the key in topic {topic} was {saved['key']} and not {key}")
+        rows.clock = saved["clock"]
+        columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
+        options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
+        scan = self.topic.scan(self.first, end, partitions=[0], columns=columns, tombstones=TOMBSTONE, **options)
+        for batch in scan.to_batches():
+            rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
+
+    def state(self) -> dict[str, Any]:
+        """Return the state as plain values."""
+        return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
+
+    def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
+        """Remove the changes since the last commit, and return each with its topic and its options of `send_table`."""
+        tables, self.rows.changes = self.rows.changes, []
+        if not tables:
+            return []
+        if topic_id(self.topic.scan(columns=["offset"])) != self.lineage.own_id:
+            raise self.writer.spec.needs_reset(f"topic {self.topic.name} was deleted")
+        value = self.rows.fields.names + [_SINCE] * (self.rows.ttl is not None)
+        options = {"key": KEY, "value": value, "tombstones": TOMBSTONE, "partition": 0, "allow_nan": True}
+        return [(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]

@@ -1,0 +1,283 @@
+"""Checks that the result of a query does not depend on how its rows are cut into calls."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import json
+import warnings
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import real
+from strandline._sending.frames import written
+from strandline.pipeline._fields import concat
+from strandline.pipeline._lanes import NEVER, TIME, between
+from strandline.pipeline._memory import replayed
+from strandline.pipeline._windows import Call, moments
+from strandline.scan._arrays import has, row_numbers
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from strandline.pipeline._memory import Memory
+    from strandline.pipeline._query import Query
+    from strandline.pipeline._specs import Spec
+
+Tables = dict[str, pa.Table]
+# A run checks a query until a call of so many rows has passed.
+ENOUGH = 1000
+# The largest number of rows of other keys with which a run tries a query.
+_HIDDEN_ROWS = 100_000
+_ONLY_OWN_KEYS = "a call gets only the keys of its rows if each input has columns with the names of the state's key"
+_UNSORTABLE = (
+    pa.types.is_nested,
+    pa.types.is_dictionary,
+    pa.types.is_interval,
+    lambda it: isinstance(it, pa.BaseExtensionType),
+)
+
+
+def slices(query: Query, call: Call, count: int) -> list[Call]:
+    """Cut a call into at most `count` calls that together have its rows."""
+    if not call.count:
+        return []
+    if query.spec.grid is None:
+
+        def piece(table: pa.Table, at: int) -> pa.Table:
+            return table[table.num_rows * at // count : table.num_rows * (at + 1) // count]
+
+        found = [Call({name: [piece(it, at) for it in its] for name, its in call.rows.items()}) for at in range(count)]
+        return [it for it in found if it.count]
+    spec, tables = query.spec, [it for its in call.rows.values() for it in its]
+    if spec.sessions is None:
+        tables = [between(it.select([TIME]), call.start, call.end) for it in tables]
+    starts = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
+    inner = (starts[len(starts) * at // count].as_py() for at in range(1, count) if len(starts))
+    cuts = sorted({call.start, *inner, call.end})
+    found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
+    return [it for it in found if query.wants_windows or it.in_windows() or (not spec.has_margins and it.count)]
+
+
+def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tables]) -> str | None:
+    """Return a sentence if `count` slices of a call give other rows than the whole. Warn of another order."""
+    # A query that reads its own output sees other rows in each call.
+    if count < 2 or any(table.topic in results for table in spec.tables.values()):
+        return None
+    sliced = list(of_slices)
+    for topic in {*results, *itertools.chain(*sliced)}:
+        whole, parts = [results[topic]] if topic in results else [], [it[topic] for it in sliced if topic in it]
+        # An output with a key may have one row of each key in each call, as a state does.
+        if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
+            continue
+        rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
+        problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {count} slices"
+        if rows[0] == rows[1]:
+            if not rows[0]:
+                continue
+            both = concat(_without_unions([table for table in whole + parts if table.num_rows]))
+            one, other = both[: rows[0]], both[rows[0] :]
+            if (column := _other_values(one, other)) is None:
+                _warn_of_order(spec, topic, one, other)
+                continue
+            problem = f"other values of {column!r} in {count} slices than at once"
+        advice = (
+            "group by window_start"
+            if spec.window
+            else "aggregates need a window, and lag or a running total needs sl.state"
+        )
+        advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
+        others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
+        sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
+        return f"{sentence}: {advice}; {others}"
+    return None
+
+
+def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
+    """Make text of the columns that have a union in any table: equal objects have other types in other slices."""
+    names = {it.name for table in tables for it in table.schema if has(it.type, pa.types.is_union)}
+
+    def column(table: pa.Table, name: str) -> Any:
+        return [*map(_comparable, table[name].to_pylist())] if name in names else table[name]
+
+    return [pa.table({name: column(it, name) for name in it.column_names}) for it in tables] if names else tables
+
+
+def _comparable(cell: object) -> str | None:
+    """Return one text for an object and its JSON, whatever its null fields, their order and the types of numbers."""
+
+    def fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        return {name: part for name, part in pairs if part is not None}
+
+    with suppress(ValueError):
+        cell = json.loads(cell if isinstance(cell, str) else written(cell), parse_int=float, object_pairs_hook=fields)
+    return None if cell is None else json.dumps(cell, sort_keys=True, default=repr)
+
+
+def _flat(table: pa.Table) -> list[pa.Field]:
+    return [it for it in table.schema if not any(of(it.type) for of in _UNSORTABLE)]
+
+
+def _other_values(one: pa.Table, other: pa.Table) -> str | None:
+    """Return a column in which two tables differ, apart from the order of rows."""
+    if order := [(it.name, "ascending") for it in sorted(_flat(one), key=lambda it: pa.types.is_floating(it.type))]:
+        one, other = one.sort_by(order), other.sort_by(order)
+    return next((name for name in one.column_names if _differ(one[name], other[name])), None)
+
+
+def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
+    """Warn if the rows of a key are in another order in two tables that have the same rows."""
+    keys = spec.keys_of(topic)
+    if not keys or not {*keys} <= {it.name for it in _flat(one)}:
+        return
+    one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
+    if any(_differ(one[name], other[name]) for name in one.column_names):
+        sentence = f"the query of pipeline {spec.name!r} gives the rows of a key in an order that depends on timing"
+        advice = 'a join or a GROUP BY keeps no order, so end it with an ORDER BY, such as by "offset"'
+        warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+
+
+def _differ(left: Any, right: Any) -> bool:
+    """Return whether two columns differ, apart from the rounding of sums and the order of unsortable values."""
+    if pa.types.is_floating(left.type):
+        tolerance = pc.multiply(pc.add(pc.abs(left), real(1.0)), real(1e-9 if left.type == pa.float64() else 1e-4))
+        is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
+        return bool(is_far) or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True))
+    if left.equals(right):
+        return False
+    is_flat = not any(of(left.type) for of in _UNSORTABLE)
+    return is_flat or sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
+
+
+class Trial:
+    """The checks of `preview` for the first calls of a run. They only warn, because the user may want such a query."""
+
+    def __init__(self, query: Query, saved: list[Any] | None) -> None:
+        """Create it, with the progress that `state()` has returned. A changed query is checked again."""
+        self.query, given = query, query.spec.query
+        code = getattr(given, "__code__", None)
+        identity = given if isinstance(given, str | dict) else code and (code.co_code, code.co_names)
+        self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+        # The number of rows of the largest call that has passed.
+        self._passed = saved[1] if saved and saved[0] == self._digest else 0
+        # The same for each input, among the calls of this run that were tried with the hidden rows of the states.
+        self._passed_with_hidden = Counter[str]()
+        self._has_warned = False
+        self._earlier: Call | None = None
+        # A function with a state may count on getting each row once. It is tried only if it joins several inputs.
+        is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
+        self._may_repeat = not query.has_side_effects and not is_plain_state
+
+    def state(self) -> list[Any]:
+        """Return the state as plain values."""
+        return [self._digest, 0 if self._has_warned else self._passed]
+
+    def check(self, call: Call, results: Tables, empty: Tables, run: Callable[[Call, Tables], Tables]) -> None:
+        """Check a call if it is much larger than those that have passed. A query without results is not run again.
+
+        `run` takes a call and the rows of each state.
+        """
+        spec, whole = self.query.spec, call
+        if self._has_warned or self._passed >= ENOUGH or not results or not self._may_repeat:
+            return
+        if spec.grid is None and spec.sql is not None:
+            # Rows that arrive one by one show an aggregate only together.
+            if self._earlier is not None:
+                whole = Call({name: _joined([*its, *call.rows[name]]) for name, its in self._earlier.rows.items()})
+            self._earlier = whole if whole.count < ENOUGH else None
+        if whole.count < min(ENOUGH, max(2, 4 * self._passed)):
+            return
+        count, whole = whole.count, _thinned(spec, whole)
+        # The order of the inputs' rows matters to a state, so its slices keep that order.
+        pieces = _halves(spec, whole) if spec.states and spec.grid is None else slices(self.query, whole, 2)
+        if len(pieces) < 2:
+            return
+
+        def compared() -> str | None:
+            if spec.states:
+                return dependence(spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)])
+            at_once = results if whole is call else run(whole, {})
+            return dependence(spec, at_once, 2, (run(piece, {}) for piece in pieces))
+
+        self._passed = count
+        self._warn(compared)
+
+    def check_hidden(self, call: Call, empty: Tables, memory: Memory, run: Callable[[Call, Tables], Tables]) -> None:
+        """Check that the rows of other keys, which a call does not get from its states, change none of its results."""
+        spec = self.query.spec
+        if self._has_warned or not spec.states or not self._may_repeat:
+            return
+        counts = {name: min(ENOUGH, sum(map(len, tables))) for name, tables in call.rows.items()}
+        if all(count <= 4 * self._passed_with_hidden[name] for name, count in counts.items()):
+            return
+
+        def compared() -> str | None:
+            some = _thinned(spec, call)
+            given, shown = memory.with_hidden_rows(some, empty, _HIDDEN_ROWS)
+            hiding = [name for name in given if len(given[name]) < len(shown[name])]
+            if not hiding or not _lacks_rows(spec, run(some, given), run(some, shown)):
+                return None
+            # A query with the time or with random numbers never gives the same rows twice.
+            if _lacks_rows(spec, run(some, given), run(some, given)):
+                return None
+            problem = f"gives other results with all rows of state {hiding[0]!r} than with those that a call gets"
+            return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so give that key another name"
+
+        # An empty state hides nothing yet.
+        if any(map(len, memory.rows.values())):
+            self._passed_with_hidden |= Counter(counts)
+            self._warn(compared)
+
+    def _warn(self, compared: Callable[[], str | None]) -> None:
+        """Warn of the problem that a comparison finds, if there is one."""
+        try:
+            sentence = compared()
+        except Warning:
+            raise
+        except Exception as error:  # the call itself shows whether the query works
+            sentence = f"the query of pipeline {self.query.spec.name!r} fails on a part of its rows: {error!r}"
+        self._has_warned = sentence is not None
+        if sentence is not None:
+            warnings.warn(sentence, stacklevel=1)
+
+
+def _halves(spec: Spec, call: Call) -> list[Call]:
+    """Cut a call without a window between two ranks. Return no halves if all its rows have the same rank."""
+    tables = [table for its in call.rows.values() for table in its]
+    ranks = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
+    if len(ranks) < 2:
+        return []
+    middle = ranks[len(ranks) // 2].as_py()
+    return [call.part(spec, NEVER, middle), call.part(spec, middle, -NEVER)]
+
+
+def _lacks_rows(spec: Spec, results: Tables, others: Tables) -> bool:
+    """Return whether `results` has a row for a topic that `others` lacks. Sums may differ in their last digits."""
+
+    def rows(table: pa.Table | None) -> set[str]:
+        found = set()
+        for row in [] if table is None else table.to_pylist():
+            found.add(repr([f"{cell:.6g}" if isinstance(cell, float) else cell for cell in row.values()]))
+        return found
+
+    topics = [topic for topic in results if topic not in spec.states or topic == spec.output]
+    return any(not rows(results[topic]) <= rows(others.get(topic)) for topic in topics)
+
+
+def _joined(tables: list[pa.Table]) -> list[pa.Table]:
+    return [concat(tables).combine_chunks()] if tables else []
+
+
+def _thinned(spec: Spec, call: Call) -> Call:
+    """Return a call with about `ENOUGH` rows: the first ones, or some of each window."""
+    if (step := call.count // ENOUGH) < 2:
+        return call
+
+    def some(table: pa.Table) -> pa.Table:
+        return table[: table.num_rows // step + 1] if spec.grid is None else table.take(row_numbers(len(table))[::step])
+
+    return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)

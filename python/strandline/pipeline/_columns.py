@@ -1,0 +1,182 @@
+"""Gives an input its time, its key and its `columns=`, whether its rows come from a topic or from a frame."""
+
+from __future__ import annotations
+
+import warnings
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._sql.hints import MOVED_COLUMNS
+from strandline.pipeline._fields import at_path
+from strandline.pipeline._keyed import as_bytes, identities
+from strandline.pipeline._lanes import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
+from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
+from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
+
+if TYPE_CHECKING:
+    from strandline.pipeline._specs import Spec
+
+# The seconds since 1970 that look like a time, as for `Producer.send`: from 2001 to 2103.
+_SECONDS = range(1_000_000_001, 4_200_000_000)
+
+
+def _found(table: pa.Table, column: str) -> str | None:
+    """Return the name of a column in a table. `value.NAME` is the field NAME, also if that needs no prefix."""
+    if column in table.column_names:
+        return column
+    field = column.removeprefix("value.")
+    return field if field in table.column_names and field not in OF_RECORDS else None
+
+
+def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
+    """Add a column for each of these names that is a path into an object."""
+    for name in (it for it in dict.fromkeys(names) if "." in it and _found(table, it) is None):
+        found = (at_path(table, it) for it in (name, name.removeprefix("value."), f"value.{name}"))
+        if (cells := next((it for it in found if it is not None), None)) is not None:
+            table = table.append_column(name, cells)
+    return table
+
+
+def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
+    """Return the rows of an input as the query gets them, with `TIME` or their identity in `KEY`.
+
+    A table comes with its records' keys in `KEY`, and with `TOMBSTONE`. With `lacks_fields` no value has had a field
+    yet, so a missing column is no mistake.
+    """
+
+    def needed(column: str, purpose: str) -> str | None:
+        if (found := _found(table, column)) is None and not lacks_fields:
+            known = ", ".join(visible(table).column_names)
+            problem = f"input {name!r} has no column {column!r} {purpose}"
+            raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
+        return found
+
+    given = spec.rows.get(name) or spec.tables[name]
+    texts = {}
+    _warn_of_hidden_fields(spec, name, table.column_names)
+    scanned, is_rows = table.column_names, name in spec.rows
+    unit, by = spec.rows[name].unit if is_rows else None, spec.session_sources(name)
+    named = [spec.rows[name].time_source] if is_rows else []
+    table = _with_paths(table, [*named, *by, *(given.options.get("columns") or {}).values()])
+    of_paths = table.column_names[len(scanned) :]
+    if by:
+        found_by = [needed(it, "for its sessions") for it in by]
+        table = table.append_column(KEY, identities(table[it] if it else pa.nulls(len(table)) for it in found_by))
+    if name in spec.tables:
+        key = source_of(given.options, spec.tables[name].key)
+        table, identity = _keyed(spec, name, table, _found(table, key) or key)
+        table = table.drop_columns(KEY).append_column(KEY, identity)
+    elif spec.window is not None:
+        time = needed(spec.rows[name].time_source, "for its time")
+        if time is not None and is_text(table[time].type):
+            texts[time] = table[time]
+            table = table.set_column(table.column_names.index(time), time, parse_times(table[time], unit))
+        if time is not None and not is_time(kind := table[time].type):
+            raise PipelineError(f"column {time!r} of input {name!r} is {kind}: a time is a timestamp, text or a number")
+        table = table.append_column(TIME, _times(name, table, time, unit))
+        if time is not None and (unit is not None or time in of_paths):
+            table = table.append_column(EXACT, table[time])
+    else:
+        # The time only orders the rows, so the query gets its column as it is, and can do without it.
+        time = _found(table, source := spec.rows[name].time_source)
+        if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
+            time = None
+            if source != "timestamp" and not lacks_fields:
+                sentence = (
+                    f"input {name!r} has no column {source!r} with times, so its partitions are not merged by time"
+                )
+                warnings.warn(f"{sentence}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
+        table = table.append_column(TIME, _times(name, table, time, unit))
+    sources = {it: it for it in table.column_names if it not in of_paths}
+    if (columns := given.options.get("columns")) is not None:
+        chosen = {it: found for it, source in columns.items() if (found := needed(source, "for columns="))}
+        sources = chosen | {it: it for it in sources if it.startswith(OWN)}
+    if columns is not None or of_paths:
+        table = table.select(list(sources.values())).rename_columns(list(sources))
+    for column, source in sources.items():
+        if source in texts:
+            table = table.append_column(TEXT + column, texts[source])
+    return table
+
+
+def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> Any:
+    """Return the milliseconds of a time column; nulls if there is none."""
+    if column is None:
+        return pa.nulls(table.num_rows, pa.int64())
+    times = millis_of(table[column], unit)
+    if unit is None and (pc.max(times).as_py() or 0) in _SECONDS:
+        sentence = (
+            f"column {column!r} of input {name!r} has times of 10 digits, which are read as milliseconds, in 1970"
+        )
+        warnings.warn(f'{sentence}: unit="s" reads them as seconds', stacklevel=1)
+    return times
+
+
+def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
+    """Warn if a name that the pipeline may use means a column of the record, although the values have such a field."""
+    chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
+    used = spec.sql.words if chosen is None and spec.sql is not None else {*(chosen or {}).values()} or {*columns}
+    is_timed = name in spec.rows and spec.window is not None and spec.rows[name].time_source == "timestamp"
+    if (
+        name in spec.rows
+        and spec.window is not None
+        and spec.sessions is None
+        and chosen is None
+        and spec.sql is not None
+    ):
+        is_meant = spec.rows[name].time_source == "window_end"
+        if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
+            sentence = f"the column window_end of input {name!r} is a field, not the end of its window"
+            warnings.warn(f"{sentence}: leave the field out or rename it with columns=", stacklevel=1)
+    for column in OF_RECORDS:
+        if column not in columns or (field := f"value.{column}") not in columns:
+            continue
+        if column == "timestamp" and is_timed:
+            sentence = f"the time of input {name!r} is the timestamp of each record, not its field timestamp"
+            warnings.warn(f'{sentence}: time="value.timestamp" takes the field', stacklevel=1)
+        elif column in used and (field not in used or (chosen is None and spec.sql is None)):
+            sentence = f"the column {column} of input {name!r} is that of each record, not its field {column}"
+            warnings.warn(f'{sentence}: the field is "{field}", and columns= can rename it', stacklevel=1)
+
+
+def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
+    """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
+    keys, given = table[KEY], spec.tables[name]
+    is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
+    identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
+    if column in table.column_names and pa.types.is_null(table[column].type):
+        table = table.drop_columns(column)
+    advice = f'give input {name!r} a key_format such as "int64"'
+    if column not in table.column_names:
+        if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
+            raise PipelineError(
+                f"the keys of topic {given.topic} are no text, and its values lack {column!r}: {advice}"
+            )
+        return table.append_column(column, values), identity
+    identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
+    is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    if not pc.any(is_lacking).as_py():
+        return table, identity
+    keys, kind = pc.if_else(is_lacking, keys, None), table[column].type
+    if (values := _key_as(keys, kind)) is None:
+        if given.options["errors"] != "null":
+            raise PipelineError(f"a value of topic {given.topic} lacks {column!r}, and its key is no {kind}: {advice}")
+        # A key that cannot be decoded is null, as the value is that it should have replaced.
+        distinct = pc.unique(keys)
+        each = (_key_as(distinct[at : at + 1], kind) or pa.nulls(1, kind) for at in range(len(distinct)))
+        values = pa.concat_arrays(list(each)).take(pc.index_in(keys, distinct))
+    return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
+
+
+def _key_as(keys: Any, kind: pa.DataType) -> Any:
+    """Convert the keys of records; return `None` if one does not fit. Bytes are read as text."""
+    with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):
+        if pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type):
+            keys = keys.cast(pa.large_string())
+            if pc.any(pc.starts_with(keys, "\0")).as_py():
+                return None
+        return keys.cast(kind)
+    return None

@@ -1,0 +1,115 @@
+"""Checks what goes into DuckDB and what comes out of it, at every depth of nested types."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import as_table
+from strandline._sending import duck
+from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.scan._arrays import alike_names, has, parts_of, replaced
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table:
+    """Return an input in which DuckDB confuses no names of the columns that it may `read`; `None` means all.
+
+    A field hides a record's column whose name differs only in case.
+    """
+    names = Counter(column.lower() for column in table.column_names)
+    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in OF_RECORDS])
+    # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
+    fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
+    for first, other in alike_names(fields):
+        advice = "rename one with columns=" if other in table.column_names else "leave one out with schema="
+        raise PipelineError(f"input {name!r} has the columns {first} and {other}, which are one name in SQL: {advice}")
+    return table
+
+
+def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
+    """Yield the arrays within a nested one."""
+    if pa.types.is_map(cells.type):
+        cells = cells.cast(pa.list_(cells.type.field(0)))
+    if pa.types.is_union(cells.type):
+        parts = [cells.field(at) for at in range(cells.type.num_fields)]
+    elif pa.types.is_nested(cells.type):
+        parts = parts_of(cells) if pa.types.is_struct(cells.type) else [cells.flatten()]
+    else:
+        yield cells
+        return
+    for part in parts:
+        yield from _leaves(part)
+
+
+def _is_infinite(cells: pa.Array) -> bool:
+    """Return whether dates or timestamps have DuckDB's infinity, which it exports as the greatest number."""
+    if not pa.types.is_timestamp(cells.type) and not pa.types.is_date(cells.type):
+        return False
+    bits = cells.type.bit_width
+    ends = pc.min_max(cells.view(pa.int32() if bits == 32 else pa.int64())).as_py()
+    return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
+
+
+def _lacks_keys(kind: pa.DataType) -> bool:
+    """Return whether a type is a map with keys of the type null. Some functions of pyarrow abort the process on it."""
+    return bool(pa.types.is_map(kind) and pa.types.is_null(kind.key_type))
+
+
+def _with_text_keys(maps: pa.Array) -> pa.Array:
+    cells: list[Any] = [[] if is_valid else None for is_valid in maps.is_valid().to_pylist()]
+    return pa.array(cells, pa.map_(pa.string(), maps.type.item_type))
+
+
+def narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
+    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `kind`."""
+    if not has(of, pa.types.is_decimal):
+        return of
+    if kind.id == "hugeint":
+        return pa.int64()
+    children = duck.children(kind)
+    if pa.types.is_struct(of):
+        return pa.struct([it.with_type(narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
+    if pa.types.is_map(of):
+        return pa.map_(narrowed(of.key_type, children[0]), narrowed(of.item_type, children[1]))
+    if kind.id in ("list", "array") and (item := narrowed(of.value_type, children[0])) != of.value_type:
+        return pa.list_(item)
+    return of
+
+
+def durations(column: str, advice: str, cells: Any) -> pa.Array:
+    """Convert intervals, unless one has months."""
+    intervals = cells.to_pylist()
+    if any(it and it.months for it in intervals):
+        raise PipelineError(f"column {column!r} has intervals with months, which {advice}")
+    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
+    return pa.array(micros, pa.duration("us"))
+
+
+def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
+    """Return the rows of a relation, unless their export would change them."""
+    kinds = relation.types
+    for column, kind in zip(relation.columns, kinds, strict=True):
+        for sentence in duck.wrong_exports(column, kind):
+            raise PipelineError(sentence)
+    table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
+    for column, cells in zip(table.column_names, table.columns, strict=True):
+        if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
+            sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB knows"
+            raise PipelineError(f"{sentence}: replace it with null, or cast it to VARCHAR")
+    if not is_protobuf:
+        return table
+    # The sum of integers has 128 bits, which Protobuf lacks.
+    fields = [it.with_type(narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
+    table = table.cast(pa.schema(fields))
+    for at, name in enumerate(table.column_names):
+        convert = partial(durations, name, "Protobuf lacks: cast it to VARCHAR")
+        column = replaced(table.select([at]), pa.types.is_interval, convert)
+        table = table.set_column(at, column.field(0), column[0])
+    return table

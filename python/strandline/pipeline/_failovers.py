@@ -1,0 +1,49 @@
+"""Sets the positions of a saved state back to where a failover happened, because later offsets have other records."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from strandline._jobs.origins import lineage_of_topic
+from strandline._jobs.topics import exists
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._jobs.runner import BaseRunner
+    from strandline.pipeline._writer import PipelineState
+
+# The topics of an input, of the state and of `sl.state` may each have been copied up to another step.
+_WRONG_STATE = ". Its rows in sl.state, such as totals, and all results that use them may stay wrong until reset()"
+
+
+def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: bool) -> None:
+    """Change the lanes of each input that has failed over since the state was saved, and warn of that."""
+    if "windows" not in state:
+        return
+    for name, lanes in state["windows"]["lanes"].items():
+        saved = state["inputs"][name]
+        if not exists(runner.client, saved["topic"]):
+            continue
+        lineage = lineage_of_topic(runner.client, saved["topic"])
+        if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
+            continue
+        runner.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
+        for partition, lane in lanes.items():
+            _rewind_lane(lane, partial(lineage.rewound, saved["id"], int(partition)))
+
+
+def _rewind_lane(lane: dict[str, Any], rewound: Callable[[int], int]) -> None:
+    end = rewound(lane["next"])
+    if end == lane["next"]:
+        return
+    lane["next"] = end
+    lane["oldest"] = min(lane["oldest"], end)
+    lane["open"] = min(lane.get("open", lane["oldest"]), end)
+    lane["last"] = min(lane.get("last", -1), end - 1)
+    lane["span"] = [min(offset, end) for offset in lane.get("span", (0, 0))]
+    # The clocks stay, so a new record of a closed window is late, and no window is written a second time.
+    lane["moves"] = [(min(offset, end), clock) for offset, clock in lane["moves"]]
+    # The open windows have lost rows, so their number cannot be checked.
+    lane["held"] = None

@@ -1,0 +1,246 @@
+"""Joins the columns of an input's rows, which were read at different times and so may have different fields."""
+
+from __future__ import annotations
+
+import warnings
+from contextlib import suppress
+from functools import reduce
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._sending.frames import written
+from strandline._strandline import _join_types
+from strandline.pipeline._specs import OF_RECORDS
+from strandline.pipeline._times import is_text
+from strandline.scan._arrays import parts_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+# The names of the fields that lead to a value within objects and lists.
+Path = tuple[str, ...]
+# The most fields that are added to those of the first sample, in one column and in all. Maps have names without end.
+MAX_ADDED, MAX_ADDED_IN_ALL = 1000, 3000
+_NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
+
+
+def column_names(fields: list[str]) -> list[str]:
+    """Return the names that a scan gives to the columns of these fields."""
+    taken = dict.fromkeys(OF_RECORDS)
+    for name in fields:
+        column = name
+        while column in taken:
+            column = f"value.{column}"
+        taken[column] = None
+    return list(taken)[len(OF_RECORDS) :]
+
+
+def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
+    """Yield the names of fields, and of those within them."""
+    for field in fields:
+        yield prefix + field.name
+        kind = field.type
+        while pa.types.is_list(kind) or pa.types.is_large_list(kind):
+            kind = kind.value_type
+        if pa.types.is_struct(kind):
+            yield from paths(kind, f"{prefix}{field.name}.")
+
+
+def at_path(table: pa.Table, path: str) -> Any:
+    """Return a column, or the field that a path such as `meta.at` names; `None` if there is none.
+
+    At each level the longest name is taken, so a field whose name has a dot comes first.
+    """
+
+    def within(columns: dict[str, Any], rest: str) -> Any:
+        for name in sorted((it for it in columns if f"{rest}.".startswith(f"{it}.")), key=len, reverse=True):
+            if name == rest:
+                return columns[name]
+            if pa.types.is_struct(kind := columns[name].type):
+                inner = {it.name: pc.struct_field(columns[name], [at]) for at, it in enumerate(kind)}
+                if (found := within(inner, rest[len(name) + 1 :])) is not None:
+                    return found
+        return None
+
+    return within(dict(zip(table.column_names, table.columns, strict=True)), path)
+
+
+def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
+    """Yield the branches of each union of Avro whose struct also has the fields of an earlier version's record."""
+    fields = [kind.field(at) for at in range(kind.num_fields)]
+    branches = [prefix + it.name for it in fields if _is_branch(it)]
+    yield from branches if len(branches) < len(fields) else ()
+    for field in fields:
+        yield from moved_branches(field.type, f"{prefix}{field.name}." if pa.types.is_struct(kind) else prefix)
+
+
+def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
+    """Return the type for the values of both types. The parts that have a type in `fixed` stay as they are known.
+
+    Without `grows`, objects get no new fields.
+    """
+    if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
+        return found if pa.types.is_null(known) else known
+    if pa.types.is_struct(known) and pa.types.is_struct(found):
+        new = {it.name: it for it in found}
+        kept = {it.name: it.type for it in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
+        old = [it.with_type(joined(it.type, new.pop(it.name, it).type, kept.get(it.name), grows)) for it in known]
+        return pa.struct([*old, *(new.values() if grows else ())])
+    if pa.types.is_list(known) and pa.types.is_list(found):
+        item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
+        return pa.list_(joined(known.value_type, found.value_type, item, grows))
+    if fixed is not None and not pa.types.is_null(fixed):
+        return known
+    if (both := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
+        return pa.ipc.read_schema(pa.py_buffer(both)).field(0).type
+    # The answer of a pipeline to a conflict. It covers the layouts, such as large_string, that the join does not know.
+    with suppress(*_NO_COMMON_TYPE):
+        schemas = [pa.schema({"": kind}) for kind in (known, found)]
+        return pa.unify_schemas(schemas, promote_options="permissive").field(0).type
+    return pa.string()
+
+
+def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
+    """Return the `joined` columns within the limits for new fields, and why any fields are left out."""
+    first = {it.name: len([*paths([it])]) for it in fixed}
+
+    def added(column: pa.Field) -> int:
+        return len([*paths([column])]) - first.get(column.name, 0)
+
+    both, without = joined(known, found, fixed), joined(known, found, fixed, grows=False)
+    full = {old.name: old for old, new in zip(without, both, strict=False) if old != new and added(new) > MAX_ADDED}
+    both = pa.struct([full.get(it.name, it) for it in both])
+    if sum(map(added, both)) > MAX_ADDED_IN_ALL:
+        return without, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
+    return both, [f"{name} has more than {MAX_ADDED} new fields" for name in full]
+
+
+def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yield the arrays within objects and lists, each with the names of the fields that lead to it."""
+    if pa.types.is_struct(cells.type):
+        for name, part in zip(cells.type.names, parts_of(cells), strict=True):
+            yield from leaves(part, (*path, name))
+    elif pa.types.is_list(cells.type) or pa.types.is_large_list(cells.type):
+        yield from leaves(cells.flatten(), path)
+    else:
+        yield path, cells
+
+
+def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
+    """Return the types within objects and lists, by their paths."""
+    return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
+
+
+def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
+    """Return the fields whose join `both` has text for other values: by their types, or by the marks of a scan."""
+    texts = {path for path, kind in leaf_types(both).items() if is_text(kind)}
+    typed = [
+        path
+        for fields in (known or both, found)
+        for path, kind in leaf_types(fields).items()
+        if not is_text(kind) and not pa.types.is_null(kind)
+    ]
+    names = {path[0] for path in typed if any(path[: end + 1] in texts for end in range(len(path)))}
+    return names | {it.name for it in found if _has_json(it.metadata or {})} & {path[0] for path in texts}
+
+
+def _has_json(marks: dict[bytes, bytes]) -> bool:
+    """Read the marks that `src/formats/codecs/json_schema/marks.rs` sets."""
+    is_untyped = marks.get(b"strandline.json") in (b"untyped", b"inferred")
+    return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
+
+
+def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> pa.Schema:
+    """Return the fields with the type `leaf` at these paths."""
+
+    def changed(kind: pa.DataType, path: Path) -> pa.DataType:
+        if pa.types.is_struct(kind):
+            return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
+        if pa.types.is_list(kind):
+            return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
+        if pa.types.is_large_list(kind):
+            return pa.large_list(kind.value_field.with_type(changed(kind.value_type, path)))
+        return leaf if path in chosen else kind
+
+    return pa.schema(changed(pa.struct(fields), ()))
+
+
+def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:
+    """Return a scan's column with the type null for its parts without values, and with the mark of a union's branch."""
+    kind = inferred.type if pa.types.is_null(inferred.type) else shown.type
+    if pa.types.is_struct(kind):
+        kind = pa.struct([*map(as_inferred, kind, inferred.type)])
+    elif pa.types.is_list(kind):
+        kind = pa.list_(as_inferred(kind.value_field, inferred.type.value_field))
+    return (inferred.with_name(shown.name) if _is_branch(inferred) else shown).with_type(kind)
+
+
+def _is_branch(field: pa.Field) -> bool:
+    return b"avro.branch" in (field.metadata or ())
+
+
+def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Return a table with the types of a schema that has the same columns."""
+    for at, field in enumerate(schema):
+        if field.type != table.field(at).type:
+            chunks = [_converted(chunk, field.type) for chunk in table[at].chunks]
+            table = table.set_column(at, table.field(at).with_type(field.type), pa.chunked_array(chunks, field.type))
+    return table
+
+
+def _converted(cells: Any, kind: pa.DataType) -> Any:
+    if cells.type == kind:
+        return cells
+    if cells.null_count == len(cells):
+        return pa.nulls(len(cells), kind)
+    if pa.types.is_struct(kind):
+        own = dict(zip(cells.type.names, parts_of(cells), strict=True))
+        parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
+        return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        # Arrow cannot combine a mask with the offsets of a slice.
+        cells = pa.concat_arrays([cells])
+        items = _converted(cells.values, kind.value_type)
+        return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+    if is_text(kind) and (pa.types.is_nested(cells.type) or "binary" in str(cells.type)):
+        return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
+    return cells.cast(kind)
+
+
+def concat(tables: list[pa.Table]) -> pa.Table:
+    """Join tables of one input. Later rows may have more or wider columns; if no type holds all values, text does."""
+    with suppress(pa.ArrowInvalid):
+        return pa.concat_tables(tables)
+    kinds: dict[str, list[pa.DataType]] = {}
+    for field in (field for table in tables for field in table.schema):
+        kinds.setdefault(field.name, []).append(field.type)
+    for name, own in kinds.items():
+        if len(distinct := dict.fromkeys(own)) > 1:
+            kind = reduce(joined, distinct)
+            try:
+                kind = _holding(kind, name, tables)
+                tables = [_with_type(table, name, kind) for table in tables]
+            except _NO_COMMON_TYPE:
+                tables = [_with_type(table, name, pa.string()) for table in tables]
+    return pa.concat_tables(tables, promote_options="default")
+
+
+def _holding(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
+    """Return the type of a column with text for each part whose type would change one of its values."""
+    column = pa.schema({name: kind})
+    kinds, unfit = leaf_types(column), set()
+    for table in (it for it in tables if name in it.column_names and it[name].type != kind):
+        for path, cells in (leaf for chunk in table[name].chunks for leaf in leaves(chunk, (name,))):
+            try:
+                _converted(cells, kinds.get(path, cells.type))
+            except _NO_COMMON_TYPE:
+                unfit.add(path)
+    for path in sorted(unfit):
+        warnings.warn(f"{'.'.join(path)} is text, because {kinds[path]} does not hold all its values", stacklevel=1)
+    return retyped(column, unfit, pa.string()).field(0).type
+
+
+def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:
+    return conformed(table, pa.schema([it.with_type(kind) if it.name == name else it for it in table.schema]))

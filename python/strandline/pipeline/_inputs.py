@@ -1,0 +1,518 @@
+"""Reads the inputs of a pipeline by offsets, with the same columns in each step."""
+
+from __future__ import annotations
+
+import base64
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._base.arrow import empty_table, text
+from strandline._jobs.origins import lineage_of, topic_id
+from strandline.pipeline._columns import shaped
+from strandline.pipeline._fields import (
+    as_inferred,
+    column_names,
+    concat,
+    conformed,
+    grown,
+    leaf_types,
+    leaves,
+    moved_branches,
+    of_several_types,
+    paths,
+    retyped,
+)
+from strandline.pipeline._lanes import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
+from strandline.pipeline._specs import OF_RECORDS, PipelineError, Rows, Table, source_of
+from strandline.pipeline._watermarks import Upstream, topic_of
+from strandline.scan import _formats as formats, _reading as reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from strandline._jobs.origins import Lineage
+    from strandline._jobs.topics import Ranges
+    from strandline._strandline import NativeScan
+    from strandline.pipeline._fields import Path
+    from strandline.pipeline._specs import Spec
+    from strandline.scan import Scan
+
+LOG = logging.getLogger("strandline")
+# So many records are all in the sample from which a scan infers its columns.
+_SAMPLE = 500
+# A float64 holds every integer up to this one.
+_EXACT = 2**53
+
+
+def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
+    """Split the rows of a scan, whose partitions follow one another in ascending order."""
+    while table.num_rows:
+        partition = table[PARTITION][0].as_py()
+        count = count_before(table[PARTITION], partition + 1)
+        yield partition, table[:count]
+        table = table[count:]
+
+
+def _inferred(scan: NativeScan) -> pa.Schema:
+    """Return the fields that a scan has inferred. One without a value has the type null."""
+    return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
+
+
+def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
+    """Return the batches of a scan that has all fields, with the type null for those without values."""
+    table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
+    names = [name for name, content in scan.columns if content == "field"]
+    own = dict(zip(names, _inferred(scan), strict=True)) if names else {}
+    schema = pa.schema([as_inferred(it, own[it.name]) if it.name in own else it for it in table.schema])
+    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
+
+
+def _sides(ranges: Ranges) -> list[dict[int, int]]:
+    """Return the start and the end of a scan."""
+    return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
+
+
+def _saved_format(saved: dict[str, Any], part: str) -> str | None:
+    return formats.canonical(saved[part]) if part in saved else None
+
+
+def _loaded(text: str | None) -> pa.Schema | None:
+    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
+
+
+def _saved(fields: pa.Schema | None) -> str | None:
+    return base64.b64encode(fields.serialize()).decode() if fields else None
+
+
+class Reader:
+    """Reads one input.
+
+    The fields of JSON continue from step to step. Those that have a value in the first sample keep their types, except
+    that a fraction makes integers float64. Any other field gets the type of its first value, and is widened as in a
+    scan.
+    """
+
+    def __init__(self, spec: Spec, name: str, client: Any, saved: dict[str, Any] | None = None) -> None:
+        """Create it, with the topic id and the columns that `state()` has returned."""
+        self.spec, self.name, self.client = spec, name, client
+        self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
+        self.topic = client.topic(self.input.topic)
+        self.options = dict(self.input.options)
+        self.partitions = self.options.pop("partitions", None)
+        chosen = self.options.pop("columns", None)
+        self.wants_headers = "headers" in (chosen or {}).values()
+        saved = saved if saved and saved["topic"] == self.input.topic else {}
+        # A table is read from its beginning at each start, so its topic may be another one.
+        self._saved_id: str | None = saved.get("id") if name in spec.rows else None
+        # `None` until the first scan.
+        self.lineage: Lineage | None = None
+        given = self.options.pop("schema", None)
+        self._is_declared = given is not None
+        # The parts of the records whose format is left to them, and those of them that have not decided yet.
+        self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
+        self._open: set[str] = set()
+        self._continue_formats(saved)
+        has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
+        if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
+            saved = {}
+        self.fields = _loaded(saved.get("fields")) if given is None else pa.schema(given)
+        # The fields of the first sample.
+        self._fixed = (_loaded(saved.get("fixed")) if given is None else None) or self.fields
+        self._empty: pa.Table | None = None
+        main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
+        # The columns that the input names, and whether it needs no others.
+        self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
+        self._named |= {*spec.session_sources(name)}
+        outer = {it[:at] for it in self._named for at, char in enumerate(it) if char == "."}
+        self._wanted = None if chosen is None else {main, *self._named, *outer}
+        self._has_searched = False
+        self._left_out: set[str] = set()
+        self._rounded: set[Path] = set()
+        self._mixed: set[str] = set()
+        # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
+        is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
+        self._takes_fractions = not is_strict
+
+    def _continue_formats(self, saved: dict[str, Any]) -> None:
+        """Take the formats that records have decided in an earlier run. Until they do, stand-ins serve."""
+        for part in self._chosen:
+            found = _saved_format(saved, part)
+            is_decided = part in saved.get("decided", ())
+            if self.options[f"{part}_format"] is None:
+                has_inferred = bool(saved.get("fields")) and not self._is_declared
+                is_decided = found in ("json", "schema") and (is_decided or has_inferred)
+            if not is_decided:
+                self._open.add(part)
+                found = "json" if part == "value" else "binary"
+            self.options[f"{part}_format"] = found
+
+    def _choose_formats(self, ranges: Ranges | None = None) -> None:
+        """Let the records at these offsets, or a sample of the whole topic, decide the formats that are open."""
+        scan = partial(self.topic.scan, partitions=self.partitions)
+        if ranges is not None:
+            scan = partial(self.topic.scan, *_sides(ranges), partitions=sorted(ranges))
+        for part in sorted(self._open):
+            if self.input.options[f"{part}_format"] is None:
+                found = formats.of_fields(scan, reads_all=ranges is not None)
+            else:
+                found = formats.of_auto(scan, part, self.options["errors"])
+            if found is None:
+                continue
+            if part == "value" and found in ("text", "binary"):
+                if self._is_declared:
+                    found = "json"
+                else:
+                    sentence = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
+                    LOG.warning(sentence, self.spec.name, self.input.topic, found)
+            self.options[f"{part}_format"] = found
+            self._open.remove(part)
+            self._empty = None
+
+    @property
+    def _has_fields(self) -> bool:
+        return self.options["value_format"] in ("json", "schema", "debezium")
+
+    @property
+    def _infers(self) -> bool:
+        return self.options["value_format"] == "json" and not self._is_declared
+
+    def state(self) -> dict[str, Any]:
+        """Return what stays the same after a restart."""
+        return {
+            "topic": self.input.topic,
+            "id": self._saved_id,
+            "key": self.options["key_format"],
+            "value": self.options["value_format"],
+            "decided": sorted(self._chosen - self._open),
+            "dates": self.options["parse_dates"],
+            "fields": _saved(self.fields),
+            "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
+            "fractions": self._takes_fractions,
+        }
+
+    @property
+    def has_columns(self) -> bool:
+        """Whether the columns of the input are known."""
+        return self.fields is not None or not self._has_fields
+
+    def bounds(self, start: Any = "earliest", end: Any = "latest", isolation_level: str = "read_committed") -> Ranges:
+        """Return the offsets between two positions, by partition."""
+        scan = self.topic.scan(
+            start, end, partitions=self.partitions, columns=["offset"], isolation_level=isolation_level
+        )
+        return self._checked(scan).ranges
+
+    def _checked(self, scan: Scan) -> Scan:
+        if self.lineage is not None and self.lineage.own_id == topic_id(scan):
+            return scan
+        found = lineage_of(self.client, scan)
+        if self.lineage is not None or not found.continues(self._saved_id):
+            problem = f"topic {self.input.topic} was deleted and created again"
+            if isinstance(self.input, Table):
+                raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
+            if self.lineage is None:
+                found.check_visible(self.spec.job, self.input.topic)
+            raise self.spec.needs_reset(problem)
+        self.lineage = found
+        self._saved_id = found.saved_id
+        return scan
+
+    def _scan(self, ranges: Ranges, **options: Any) -> Scan:
+        start, end = _sides(ranges)
+        options |= {"tombstones": TOMBSTONE if isinstance(self.input, Table) else None, "headers": self.wants_headers}
+        scan = self._checked(self.topic.scan(start, end, partitions=sorted(ranges), **self.options | options))
+        for partition, (first, last) in ranges.items():
+            if isinstance(self.input, Rows) and first < last and scan.ranges.get(partition) != (first, last):
+                raise self.spec.needs_reset(f"offset {first} of {self.input.topic}-{partition} is not in the log")
+        return scan
+
+    def _begin(self) -> None:
+        """Take the first fields from a sample of the whole topic. Search all records for a named one that it lacks."""
+        if not self.has_columns and "value" not in self._open:
+            # If no value gives columns, reading the records applies `errors=` to them.
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)
+                if self._infers:
+                    self._continue_with(_inferred(scan._native))
+                else:
+                    self._with_known_fields(self._without_errors(_table(scan._native)))
+        if self._infers and self.fields is not None and not self._has_searched:
+            self._has_searched = True
+            if self._named - {*OF_RECORDS, *paths(self.fields), *paths(self.fields, "value.")}:
+                self.search()
+
+    def search(self) -> bool:
+        """Add the fields of all records of the topic. Return whether the columns have changed."""
+        known = self.fields
+        if "value" in self._open:
+            return False
+        if self._infers and known is not None:
+            self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native)
+        elif self._has_fields and self.options["value_format"] != "json":
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
+                self._with_known_fields(self._without_errors(_table(scan)))
+        return self.fields != known
+
+    def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
+        """Continue the fields with those of all records of a scan, which reads these offsets or the whole topic."""
+        try:
+            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
+            self._take_fractions(found, ranges)
+            self._continue_with(found)
+            self._warn_of_rounding(found)
+        except ValueError as error:
+            if self.fields is None:
+                raise
+            self._leave_out(str(error))
+
+    def _warn_of_rounding(self, found: pa.Schema) -> None:
+        """Warn once of each field that stays float64, although a scan needs text for its values."""
+        floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
+        for path, kind in leaf_types(found).items():
+            if kind == pa.string() and path in floats and path not in self._rounded:
+                self._rounded.add(path)
+                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 does not hold"
+                advice = "Numbers among them are rounded: give the input a schema with a decimal"
+                LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
+
+    def _take_fractions(self, found: pa.Schema, ranges: Ranges | None) -> None:
+        """Change each field of integers to float64 if it has a fraction, unless that would round one of its integers.
+
+        The values are read, because `found` has text for a field with both a fraction and an undecodable value.
+        """
+        if self.fields is None or self._fixed is None or not self._takes_fractions:
+            return
+        wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
+        wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        # As floats, the keys of results would get other bytes and partitions.
+        wider -= {(source_of(self.input.options, it).removeprefix("value."),) for it in self.spec.key_names()}
+        chosen = set()
+        for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges) if wider else ():
+            if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
+                chosen.add(path)
+        for path, cells in self._values(self.fields, None) if chosen else ():
+            if path in chosen and any(abs(it or 0) > _EXACT for it in pc.min_max(cells).as_py().values()):
+                chosen.remove(path)
+            if not chosen:
+                return
+        if chosen:
+            self.fields, self._fixed = (retyped(it, chosen, pa.float64()) for it in (self.fields, self._fixed))
+            LOG.info("pipeline %r has fractions in %s: %s", self.spec.name, self.name, sorted(map(".".join, chosen)))
+
+    def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
+        """Yield the values of fields at these offsets or in the whole topic, with null for those that do not fit."""
+        options = self.options | {"schema": fields, "errors": "null"}
+        scan = (
+            self.topic.scan(partitions=self.partitions, **options) if ranges is None else self._scan(ranges, **options)
+        )
+        for batch in map(pa.record_batch, scan._native.batches(False, whole=True)):
+            for name, column in zip(fields.names, column_names(fields.names), strict=True):
+                yield from leaves(batch[column], (name,))
+
+    def _continue_with(self, found: pa.Schema) -> None:
+        if not found.names:
+            return
+        if (wanted := self._wanted) is not None:
+            kept = [it for it in found if it.name in wanted or f"value.{it.name}" in wanted]
+            # The key of a table comes from its records until a value has it.
+            keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
+            kept += [pa.field(it, pa.null()) for it in keys if it not in (*OF_RECORDS, *found.names) and "." not in it]
+            # A text takes any value, and shows that the values have fields.
+            found = pa.schema(kept or [found.field(0).with_type(pa.string())])
+        known = self.fields
+        if self.fields is None or self._fixed is None:
+            self.fields = self._fixed = found
+        else:
+            both, reasons = grown(*map(pa.struct, (self.fields, found, self._fixed)))
+            for reason in reasons:
+                self._leave_out(f"{reason}: give the input a schema")
+            # A scan of JSON has no decimals, which are the join of int64 and uint64.
+            wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
+            fields = retyped(pa.schema(both), wide, pa.string())
+            if changed := [it.name for it in fields if it not in list(self.fields)]:
+                LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
+            self.fields = fields
+        self._warn_of_texts(of_several_types(known, found, self.fields))
+        self._empty = None
+
+    def _warn_of_texts(self, names: set[str]) -> None:
+        for name in sorted(names - self._mixed):
+            found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
+            quotes = (
+                "" if self.options["value_format"] == "json" else ', in which a string such as "5" may keep its quotes'
+            )
+            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
+        self._mixed |= names
+
+    def _leave_out(self, reason: str) -> None:
+        if reason not in self._left_out:
+            LOG.warning("pipeline %r leaves out new fields of %s, because %s", self.spec.name, self.input.topic, reason)
+        self._left_out.add(reason)
+
+    def empty(self) -> pa.Table:
+        """Return the columns of the input, without rows."""
+        if self._empty is None:
+            self._choose_formats()
+            self._begin()
+            if not self.has_columns:
+                sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
+                raise PipelineError(f"{sentence}: give the input a schema")
+            self._empty = self.read({index: (end, end) for index, (_, end) in self.bounds().items()}).slice(0, 0)
+        return self._empty
+
+    def read(self, ranges: Ranges) -> pa.Table:
+        """Return the committed rows at these offsets."""
+        self._choose_formats()
+        self._choose_formats(ranges)
+        self._begin()
+        try:
+            table = self._json(ranges) if self.options["value_format"] == "json" else self._records(ranges)
+        except errors.InvalidRecordError as error:
+            raise self._unreadable(error) from error
+        own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
+        own[ERROR] = pa.nulls(table.num_rows, pa.string())
+        if self.options["errors"] == "column":
+            reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
+            own[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
+        table = self._without_errors(table)
+        if self.options["value_format"] != "json" and self._has_fields:
+            table = self._with_known_fields(table)
+        if isinstance(self.input, Table):
+            own[KEY] = table["key"]
+        for name, column in own.items():
+            table = table.append_column(name, column)
+        return shaped(self.spec, self.name, table, lacks_fields=not self.has_columns)
+
+    def _json(self, ranges: Ranges) -> pa.Table:
+        """Return the table of a scan of JSON that continues from the known fields."""
+        scan = self._scan(ranges, schema=self.fields or pa.schema([]))
+        if not self._infers:
+            return scan.to_pyarrow()
+        native = scan._native.continued()
+        if self._wanted is not None and self.fields is not None:
+            # A scan of chosen columns ignores other fields.
+            native = native.select(scan.columns)
+        reader = native.batches(False, whole=True)
+        batches = [pa.record_batch(batch) for batch in reader]
+        if not reader.outgrown:
+            return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
+        del batches
+        self._widen(native, ranges)
+        self._begin()
+        return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
+
+    def _records(self, ranges: Ranges) -> pa.Table:
+        """Return the table of a scan whose values are no JSON."""
+        try:
+            return _table(*reading.whole(self._scan(ranges)._native, False, False))
+        except ValueError as error:
+            if not self._has_fields or isinstance(error, errors.KafkaError):
+                raise
+            # A wrong argument fails again here. Otherwise no value of the sample has a schema.
+            table = self._scan(ranges, value_format="binary").to_pyarrow()
+            if sum(end - start for start, end in ranges.values()) > _SAMPLE:
+                starts = [
+                    (index, at, end) for index, (start, end) in ranges.items() for at in range(start, end, _SAMPLE)
+                ]
+                return concat(
+                    [self._records({index: (at, min(end, at + _SAMPLE))}) for index, at, end in sorted(starts)]
+                )
+            is_junk, table = table["value"].is_valid(), table.drop_columns("value")
+            if self.options["errors"] == "raise" and pc.any(is_junk).as_py():
+                raise self._unreadable(error) from error
+            if self.options["errors"] != "column":
+                return table
+            found = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
+            return table.drop_columns("error").append_column("error", pc.if_else(is_junk, found, table["error"]))
+
+    def _unreadable(self, error: Exception) -> PipelineError:
+        policy = "reject" if isinstance(self.input, Rows) else "null"
+        advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
+        return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
+
+    def _without_errors(self, table: pa.Table) -> pa.Table:
+        """Return the columns that a scan without the column `error` has."""
+        if self.options["errors"] != "column":
+            return table
+        table = table.drop_columns("error")
+        if self.options["value_format"] != "json":
+            return table.rename_columns(["error" if it == "value.error" else it for it in table.column_names])
+        names = iter(self.field_columns().names)
+        return table.rename_columns([it if it in OF_RECORDS else next(names) for it in table.column_names])
+
+    def _with_known_fields(self, table: pa.Table) -> pa.Table:
+        """Add the columns that other versions of the registry's schema had, and remember new ones."""
+        own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
+        scanned = table.schema
+        table = concat([table.select(own).slice(0, 0), empty_table(known), table])
+        self._warn_of_texts(of_several_types(known, scanned, table.schema))
+        unprefixed = {f"value.{name}": name for name in OF_RECORDS}
+        fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
+        if fields and pa.schema(fields) != self.fields:
+            self.fields, self._empty = pa.schema(fields), None
+            if moved := ", ".join(moved_branches(pa.struct(fields))):
+                found = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
+                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, found, moved)
+        return table
+
+    def field_columns(self) -> pa.Schema:
+        """Return the known fields with the names of their columns."""
+        fields = list(self.fields or ())
+        return pa.schema(map(pa.Field.with_name, fields, column_names([it.name for it in fields])))
+
+
+def search_all(readers: Iterable[Reader]) -> bool:
+    """Search each input of rows for fields. Return whether any has other columns now. Tables are read whole anyway."""
+    changes = [reader.search() for reader in readers if isinstance(reader.input, Rows)]
+    return any(changes)
+
+
+class WatermarkReader:
+    """Reads the watermarks of the pipelines that write an input of rows."""
+
+    def __init__(self, reader: Reader, column: str) -> None:
+        """Create it for the input's time column, as the writers name it."""
+        self.reader, self.upstream = reader, Upstream(column)
+        self.topic = reader.client.topic(topic_of(reader.input.topic))
+        self.exists, self._is_denied = False, False
+        self._id: str | None = None
+        # The offset after the watermarks that were read.
+        self.next = 0
+
+    def read(self) -> bool:
+        """Read the new watermarks. Return whether these include one for each record of the input that is visible."""
+        if self._is_denied:
+            return True
+        try:
+            written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
+            if (found := topic_id(written)) != self._id:
+                self.upstream, self._id, self.next = Upstream(self.upstream.column), found, 0
+            self.exists, (first, end) = True, written.ranges[0]
+            if self.next < end:
+                scan = self.topic.scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
+                for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
+                    self.upstream.add(offset, value, self.reader.lineage)
+                self.next = scan.ranges[0][1]
+            return bool(self.next >= end)
+        except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
+            pass
+        except errors.TopicAuthorizationFailedError:
+            # The broker does not say whether the topic exists, unless the client may describe it.
+            level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
+            sentence = "pipeline %r may not read topic %s, so it takes no watermarks from a pipeline that writes %s"
+            LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
+        self.upstream, self.exists, self.next = Upstream(self.upstream.column), False, 0
+        return True
+
+
+def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, WatermarkReader]:
+    """Return a reader for each input whose time is a field. The timestamp of a result is the time of its writing."""
+    times = {name: rows.time_source for name, rows in spec.rows.items() if rows.time_source != "timestamp"}
+    return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}

@@ -1,0 +1,179 @@
+"""Gives each call the rows of the pipeline's `state` inputs, and applies its results to them. It has no I/O.
+
+`ttl` counts by the *moment* of a row, which does not depend on the slices: its rank without a window, otherwise the
+start of its window or the end of its session. A call is cut wherever a key expires between two of its rows.
+"""
+
+from __future__ import annotations
+
+import warnings
+from functools import partial
+from itertools import pairwise
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import FALSE, empty_table, integer
+from strandline.pipeline._fields import concat
+from strandline.pipeline._keyed import KeyedRows, identities
+from strandline.pipeline._lanes import KEY, NEVER, TIME, TOMBSTONE, visible
+from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._times import cast
+from strandline.pipeline._windows import moments
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._windows import Call
+
+Tables = dict[str, pa.Table]
+
+
+class Memory:
+    """The `state` inputs of a pipeline."""
+
+    def __init__(self, spec: Spec) -> None:
+        """Create them without rows."""
+        self.spec = spec
+        self.rows = {name: KeyedRows(state.schema, state.ttl) for name, state in spec.states.items()}
+
+    def pieces(self, call: Call, empty: Tables) -> list[Call]:
+        """Cut a call so that no key expires within a piece."""
+        gaps: list[tuple[int, int]] = []
+        for name, rows in self.rows.items():
+            if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
+                seen = self._seen(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
+                earlier, later = seen[:-1], seen[1:]
+                is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), rows.is_expired(earlier, later[TIME]))
+                gaps += zip(*(it[TIME].filter(is_gap).to_pylist() for it in (later, earlier)), strict=True)
+        if not gaps:
+            return [call]
+        cuts = [NEVER if self.spec.grid is None else call.start]
+        for end, start in sorted(gaps):
+            if start >= cuts[-1]:
+                cuts.append(end)
+        cuts.append(-NEVER if self.spec.grid is None else call.end)
+        return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
+
+    def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
+        """Call `run` with the state of a piece, apply its results, and return those for topics."""
+        given = {name: self._given(name, call, empty) for name in self.rows}
+        results = run({name: rows for name, (rows, _) in given.items()})
+        for name, (rows, spans) in given.items():
+            result = results.get(name) if name == self.spec.output else results.pop(name, None)
+            self._apply(name, call, rows, spans, result)
+        return results
+
+    def with_hidden_rows(self, call: Call, empty: Tables, most: int) -> tuple[Tables, Tables]:
+        """Return the rows that a call gets, and the same with up to `most` rows of other keys in each state."""
+        given, shown = {}, {}
+        for name, state in self.rows.items():
+            given[name] = self._given(name, call, empty)[0]
+            shown[name] = given[name]
+            if self._is_keyed(name, empty):
+                seen, others = self._seen(name, call), state.some(most)
+                is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
+                is_expired = state.is_expired(others, pc.max(seen[TIME]))
+                shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
+        return given, shown
+
+    def current(self) -> Tables:
+        """Return all rows that have not expired."""
+        found = {name: (rows, rows.get()) for name, rows in self.rows.items()}
+        return {name: visible(it.filter(pc.invert(of.is_expired(it, of.clock)))) for name, (of, it) in found.items()}
+
+    def _is_keyed(self, name: str, empty: Tables) -> bool:
+        """Return whether each input of rows has the columns of a state's key."""
+        return all({*self.spec.states[name].key} <= {*rows.column_names} for rows in empty.values())
+
+    def _typed(self, name: str, table: pa.Table, column: str, what: str) -> Any:
+        kind = self.spec.states[name].schema.field(column).type
+        if column not in table.column_names or table[column].null_count == table.num_rows:
+            return pa.chunked_array([pa.nulls(table.num_rows, kind)])
+        try:
+            return cast(table[column], kind)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+            sentence = f"column {column!r} of {what} does not fit {kind}, its type in the schema of state {name!r}"
+            raise PipelineError(f"{sentence}: {error}") from error
+
+    def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
+        """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
+        parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
+        for of, table in ((of, table) for of, tables in call.rows.items() for table in tables):
+            if rows.ttl:
+                table, times = moments(self.spec, call, table)
+            else:
+                times = pa.repeat(integer(NEVER), table.num_rows)
+            columns = (self._typed(name, table, it, f"input {of!r}") for it in self.spec.states[name].key)
+            keys = identities(columns) if has_keys else pa.nulls(table.num_rows, pa.large_binary())
+            parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(rows.clock))}))
+        return pa.concat_tables(parts)
+
+    def _given(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
+        """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
+        state, is_keyed = self.rows[name], self._is_keyed(name, empty)
+        seen = self._seen(name, call, is_keyed)
+        spans = pa.table({KEY: pc.unique(seen[KEY])})
+        rows = state.get(spans[KEY] if is_keyed else None)
+        if state.ttl is not None:
+            for side, order in (("first", "ascending"), ("last", "descending")):
+                ordered = seen.sort_by([(TIME, order)])
+                found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
+                spans = spans.append_column(side, ordered[TIME].take(found))
+            rows = rows.filter(pc.invert(state.is_expired(rows, _at(spans, "first", rows[KEY], state.clock))))
+        return rows, spans
+
+    def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
+        state, is_keyed = self.rows[name], not spans[KEY].null_count
+        changes = [] if result is None or not result.num_rows else [self._changes(name, result)]
+        if changes and is_keyed and call.count:
+            self._warn_of_unseen(name, changes[0], spans)
+        if state.ttl is not None and is_keyed:
+            # Each row of a key renews it, also if the result leaves it as it is.
+            changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
+        if changes:
+            rows = pa.concat_tables(changes)
+            if state.ttl is not None:
+                times = _at(spans, "last", rows[KEY], state.clock)
+                rows = rows.set_column(rows.column_names.index(TIME), TIME, times)
+            state.put(rows)
+        if state.ttl is not None and spans.num_rows:
+            state.advance(pc.max(spans["last"]).as_py())
+
+    def _changes(self, name: str, result: pa.Table) -> pa.Table:
+        """Return a result with the columns of a state."""
+        state, what, count = self.spec.states[name], f"the result for {name}", result.num_rows
+        marker = self.spec.tombstones_of(name)
+        is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
+        needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
+        if missing := [it for it in needed if it not in result.column_names]:
+            raise PipelineError(f"{what} lacks the column {missing[0]!r} of its state: it has {result.column_names}")
+        columns = {it: self._typed(name, result, it, what) for it in state.schema.names}
+        own = {KEY: identities(map(columns.get, state.key)), TIME: pa.nulls(count, pa.int64()), TOMBSTONE: is_deleted}
+        return pa.table(columns | own)
+
+    def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
+        is_unseen = pc.invert(pc.or_(pc.is_in(changes[KEY], spans[KEY].combine_chunks()), changes[TOMBSTONE]))
+        if self.rows[name].get(pc.unique(changes[KEY].filter(is_unseen))).num_rows:
+            sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not get"
+            advice = "a call gets only the keys of its rows, so give a key that the query computes another name"
+            warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+
+
+def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
+    """Return the results of calls that begin with an empty state, and the state after them."""
+    memory, parts = Memory(spec), dict[str, list[pa.Table]]()
+    for call in calls:
+        for piece in memory.pieces(call, empty):
+            for topic, table in memory.call(piece, empty, partial(run, piece)).items():
+                parts.setdefault(topic, []).append(table)
+    return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
+
+
+def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
+    """Return the first or the last moment of each key; for a key without rows that of the whole call."""
+    whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
+    moments_of_keys = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
+    return moments_of_keys.fill_null(integer(clock if whole is None else whole))

@@ -1,0 +1,97 @@
+"""Prepares a result for the schema of its topic. The types of a result follow its values, so the schema must too."""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._sending.frames import OF_OBJECTS
+from strandline.pipeline._fields import paths
+from strandline.scan._arrays import has, parts_of
+
+LOG = logging.getLogger("strandline")
+# `src/formats/codecs/given.rs` reads these marks.
+_RESULT = {"strandline.result": "output_schema"}
+_PLACEHOLDER = {"strandline.placeholder": ""}
+_FRACTIONS = {"strandline.fractions": ""}
+
+
+def for_schema(table: pa.Table, value_format: str) -> pa.Table:
+    """Return a result with the marks for its format."""
+    if value_format == "json":
+        return table
+    fields = [_marked(it, _RESULT) for it in map(_with_fractions, table.schema, table.columns)]
+    marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
+
+
+def with_placeholders(table: pa.Table) -> pa.Table:
+    """Mark the columns of the type null whose names Protobuf allows, so that they get fields before their values."""
+    fields = [
+        _marked(it, _PLACEHOLDER) if pa.types.is_null(it.type) and it.name.isascii() and it.name.isidentifier() else it
+        for it in table.schema
+    ]
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
+
+
+def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
+    """Warn of keys that may have been integers before a fraction widened their column."""
+    for name in (it for it in keys if it in table.column_names):
+        if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
+            found = f"key: column {name!r} has whole floats, which get other bytes and partitions than integers"
+            warnings.warn(f"{found}: cast it in the query for integer keys", stacklevel=1)
+
+
+def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list[str] | None) -> None:
+    """Keep in `forms` what the bytes of a topic's keys depend on beside their values, and log each change of it."""
+    if isinstance(key, list):
+        form = "the fields " + ", ".join(paths(map(table.field, key)))
+    elif key is not None and table[key].null_count < table.num_rows:
+        kind = table[key].type.value_type if pa.types.is_dictionary(table[key].type) else table[key].type
+        form = f"the type {kind}" if pa.types.is_primitive(kind) else "text or bytes"
+    else:
+        return
+    if (known := forms.get(topic, form)) != form:
+        advice = "so equal keys may get other bytes and partitions: cast the key in the query"
+        LOG.warning("the keys of topic %s had %s and have %s, %s", topic, known, form, advice)
+    forms[topic] = form
+
+
+def _as_inferred(field: pa.Field) -> pa.Field:
+    """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
+    is_inferred = pa.types.is_nested(field.type) and not has(field.type, pa.types.is_union)
+    return _marked(field, OF_OBJECTS) if is_inferred else field
+
+
+def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
+    """Mark a field, and those within it, if its cells have a fraction."""
+    kind = field.type
+    if (field.metadata or {}).get(b"ARROW:extension:name") == b"arrow.json":
+        has_fraction = pc.any(pc.match_substring_regex(cells, r"^-?\d+(\.|[eE]-)")).as_py()
+        return _marked(field, _FRACTIONS) if has_fraction else field
+    if not has(kind, pa.types.is_floating) and not has(kind, _has_scale):
+        return field
+    if pa.types.is_struct(kind):
+        chunks = [*map(parts_of, cells.chunks)]
+        parts = (pa.chunked_array([chunk[at] for chunk in chunks], it.type) for at, it in enumerate(kind))
+        return field.with_type(pa.struct([*map(_with_fractions, kind, parts)]))
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        item = _with_fractions(kind.value_field, pc.list_flatten(cells))
+        return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))
+    if kind in (pa.float64(), pa.float32()):
+        has_fraction = pc.any(pc.less(pc.floor(cells), cells)).as_py()
+    else:
+        has_fraction = any(map(_has_scale, [it.type for it in kind] if pa.types.is_union(kind) else [kind]))
+    return _marked(field, _FRACTIONS) if has_fraction else field
+
+
+def _has_scale(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_decimal(kind) and kind.scale > 0)
+
+
+def _marked(field: pa.Field, mark: dict[str, str]) -> pa.Field:
+    return field.with_metadata((field.metadata or {}) | mark)

@@ -1,0 +1,221 @@
+"""Runs a pipeline's query without writing, on the rows that a run would give it."""
+
+from __future__ import annotations
+
+import warnings
+from collections import Counter
+from contextlib import suppress
+from itertools import starmap
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._schemas import has_columns, to_arrow
+from strandline._strandline import _first_misfit
+from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
+from strandline.pipeline._checks import Tables, dependence, slices
+from strandline.pipeline._columns import shaped
+from strandline.pipeline._duck import narrowed
+from strandline.pipeline._fields import column_names, concat
+from strandline.pipeline._inputs import (
+    Reader,
+    by_partition,
+    search_all,
+    watermark_readers,
+)
+from strandline.pipeline._lanes import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
+from strandline.pipeline._memory import replayed
+from strandline.pipeline._merge import ranked
+from strandline.pipeline._query import mistakes, to_table
+from strandline.pipeline._sessions import windows_of
+from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
+from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._tables import KeptTable
+from strandline.pipeline._times import as_dates, cast, is_text, parse_times
+from strandline.pipeline._windows import Call, Start
+from strandline.pipeline._writer import FORMAT
+from strandline.scan._arrays import row_numbers
+from strandline.scan._last_rows import last_of_each_key
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from strandline.pipeline._query import Query
+    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._watermarks import Upstream
+
+# Into how many slices the rows are cut for the check.
+PIECES = 5
+
+
+class Inputs(NamedTuple):
+    """All that a preview has read."""
+
+    rows: Tables
+    tables: Tables
+    start: Start
+    upstreams: dict[str, Upstream]
+    readers: dict[str, Reader]
+
+
+def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
+    """Return the rows between two positions and the tables, with the columns that the next run would have."""
+    saved = {}
+    # A state that cannot be continued needs a reset, which forgets the columns.
+    with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
+        found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
+        saved = {name: {**it, "id": None} for name, it in found.items()}
+    readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
+    begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
+    until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
+    rows = {}
+    for name in spec.rows:
+        table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
+        table = table if until is None else table.filter(pc.less(table[STAMP], until))
+        rows[name] = concat([readers[name].empty(), table])
+    watermarks = watermark_readers(spec, readers)
+    for reader in watermarks.values():
+        reader.read()
+    tables = {name: _table(readers[name]) for name in spec.tables}
+    return Inputs(rows, tables, begin, {name: reader.upstream for name, reader in watermarks.items()}, readers)
+
+
+def _table(reader: Reader) -> pa.Table:
+    """Return a table. The pipeline's own output is empty before its first run, which creates the topic."""
+    try:
+        return KeptTable(reader).update(reader.bounds())
+    except UnknownTopicOrPartitionError:
+        if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
+            raise
+    # Any topic has the columns of records.
+    other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
+    key = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
+    records = (
+        other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
+    )
+    own = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
+    return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
+
+
+def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
+    """Return frames as rows of one partition, and as tables."""
+    if set(frames) != {*spec.rows, *spec.tables}:
+        sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
+        raise TypeError(sentence)
+    given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
+    tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
+    return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
+
+
+def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
+    """Return a frame with the columns that a reader would have for its records."""
+    options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
+    main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
+    named = {main, *(options.get("columns") or {}).values()}
+    is_json = options["value_format"] in (None, "auto", "json")
+    fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
+    if options["parse_dates"] and is_json and fields is None:
+        for at, column in enumerate(table.column_names):
+            if column not in OF_RECORDS and (dates := as_dates(table[at])) is not None:
+                table = table.set_column(at, column, dates)
+    wanted = named | {*column_names(fields.names if fields else [])}
+    for column in OF_RECORDS:
+        # The frame's column is a field, if the input names that.
+        if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
+            table = table.append_column(f"value.{column}", table[column])
+            table = table if column in named else table.drop_columns(column)
+    if fields is not None:
+        table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
+    own = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
+    own[ERROR] = pa.nulls(count, pa.string())
+    missing = named - {*table.column_names}
+    own |= {it: own[source] for it, source in (("partition", PARTITION), ("offset", OFFSET)) if it in missing}
+    if name in spec.tables:
+        keys = [it for it in (main, main.removeprefix("value."), "key") if it in table.column_names]
+        if not keys:
+            known = ", ".join(table.column_names)
+            raise PipelineError(f"input {name!r} has no column {main!r} for its key: its columns are {known}")
+        own |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
+    for column, values in own.items():
+        table = table.append_column(column, values)
+    return table
+
+
+def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
+    """Return the columns `kept`, and the fields of a schema with their types."""
+    columns = dict(zip(column_names(fields.names), fields.types, strict=True))
+    typed = table.select([it for it in table.column_names if it in kept and it not in columns])
+    for column, kind in columns.items():
+        cells = table[column] if column in table.column_names else pa.nulls(table.num_rows, kind)
+        if pa.types.is_timestamp(kind) and is_text(cells.type):
+            parsed = parse_times(cells)
+            cells = parsed if parsed.null_count == cells.null_count else cells
+        try:
+            typed = typed.append_column(column, cast(cells, kind))
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+            raise PipelineError(f"column {column!r} of input {name!r} is {kind} in its schema: {error}") from error
+    return typed
+
+
+def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
+    """Return the results by topic, with the windows that are still open."""
+    windows, reasons = windows_of(spec, query.wants_windows), Counter[str]()
+    windows.start = inputs.start
+    for name, table in inputs.rows.items():
+        for partition, part in by_partition(table):
+            first, end = part[OFFSET][0].as_py(), part[OFFSET][-1].as_py() + 1
+            windows.open(name, partition, first)
+            published = inputs.upstreams[name].published(partition, first, end) if name in inputs.upstreams else None
+            rejected = windows.add((name, partition), part if spec.window else ranked(part), end, published)
+            if rejected is not None:
+                reasons.update(reason.partition(":")[0] for reason in rejected[REASON].to_pylist())
+    if reasons:
+        counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
+        total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
+        sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
+        advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
+        if "late" in reasons:
+            advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
+        warnings.warn(sentence + advice, stacklevel=4)
+    empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
+
+    def run(*calls: Call) -> Tables:
+        return replayed(spec, calls, empty, lambda piece, state: query(piece, empty, inputs.tables | state))
+
+    try:
+        results = run(whole)
+    except mistakes():
+        if not search_all(inputs.readers.values()):
+            raise
+        empty = {name: inputs.readers[name].empty() for name in spec.rows}
+        results = run(whole)
+    pieces = slices(query, whole, PIECES) if check else []
+    # The slices of a query with a state are no independent calls.
+    sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
+    if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
+        raise PipelineError(f"{problem}. check=False skips this")
+    return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
+
+
+def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
+    """Return a result with the types that its topic gets: those of its declared schema, and integers for their sums."""
+    sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
+    kinds = {it.name: narrowed(it.type, sql_types[it.name]) for it in table.schema if it.name in sql_types}
+    if (schema := spec.schema_of(topic)) is not None:
+        marker = spec.tombstones_of(topic)
+        values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
+        values = values.select(spec.value_of(topic, table.column_names))
+        if misfit := _first_misfit(values, schema, spec.value_format):
+            sentence = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not fit its output_schema"
+            raise PipelineError(f"{sentence}: {misfit[1]}")
+        kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
+    for at, field in enumerate(table.schema):
+        # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.
+        with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
+            cells, kind = table[at], kinds.get(field.name, field.type)
+            if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
+                # Only a cast of their text gives the nearest floats.
+                cells = cells.cast(pa.string())
+            table = table.set_column(at, field.with_type(kind), cells.cast(kind))
+    return table

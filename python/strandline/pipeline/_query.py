@@ -1,0 +1,467 @@
+"""Calls the SQL or the function of a pipeline with its inputs, and returns the result as pyarrow tables."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import re
+import sys
+import warnings
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from decimal import Decimal
+from itertools import product
+from typing import TYPE_CHECKING, Any, get_type_hints
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import as_table, integer, integers
+from strandline._base.optional import imported, needs
+from strandline._schemas import is_by_topic
+from strandline._sending.frames import exported, written
+from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
+from strandline._sql import hints
+from strandline._strandline import _first_misfit
+from strandline.pipeline import _untyped as untyped
+from strandline.pipeline._duck import durations, for_sql, of_relation
+from strandline.pipeline._fields import at_path, concat
+from strandline.pipeline._lanes import END, EXACT, OWN, START, TIME, floor, visible
+from strandline.pipeline._outputs import with_placeholders
+from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.pipeline._sql import parsed
+from strandline.pipeline._times import as_dates, millis_of
+from strandline.pipeline._windows import in_their_windows
+from strandline.scan._arrays import has
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Sequence
+
+    from strandline.pipeline._fields import Path
+    from strandline.pipeline._grid import Grid
+    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._windows import Call
+
+LOG = logging.getLogger("strandline")
+_PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
+# Marks a column of text that is written as the JSON that it is.
+_JSON = {"ARROW:extension:name": "arrow.json"}
+# The topic of the result of a pipeline without an output, which can only be previewed.
+NO_TOPIC = ""
+
+
+def to_frame(table: pa.Table, kind: str) -> Any:
+    """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
+    if kind == "pyarrow":
+        return table
+    for at, field in enumerate(table.schema):
+        if has(field.type, pa.types.is_union):
+            table = table.set_column(at, field.name, _with_one_type(table[at].to_pylist()))
+    if kind == "pandas":
+        needs("pandas", "a pipeline on pandas frames")
+        from strandline.scan import _for_pandas as for_pandas
+
+        # Otherwise one null would change the type of a column, in some calls only.
+        return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
+    for at, field in enumerate(table.schema):
+        if pa.types.is_interval(field.type):
+            table = table.set_column(
+                at, field.name, durations(field.name, 'polars lacks: pass frame="pyarrow"', table[at])
+            )
+    frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
+    return frame.lazy() if kind == "lazy" else frame
+
+
+def _with_one_type(cells: list[Any]) -> pa.Array:
+    """Convert the cells of a column with unions, which pandas and polars lack; if need be, to their JSON."""
+    with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+        if groups_of(cells) == {Decimal, int}:
+            cells = [it if it is None else Decimal(it) for it in cells]
+        if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
+            return pa.array(cells)
+    return pa.array([it if it is None or isinstance(it, str) else written(it) for it in cells], pa.large_string())
+
+
+def to_table(
+    frame: Any, what: str, keys: Sequence[str] = (), value_format: str | None = None, is_exact: bool = False
+) -> pa.Table:
+    """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key.
+
+    A frame without rows may lack them, unless its columns are `is_exact`. An input has no `value_format`.
+    """
+    polars, pandas = imported("polars"), imported("pandas")
+    duckdb, is_json = imported("duckdb"), value_format in (None, "json", "json-schema")
+    if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
+        frame = of_relation(frame, value_format == "protobuf")
+    elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
+        frame = frame.lazy().collect()
+    elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
+        # The keys of `groupby` are in the index.
+        frame = pandas.DataFrame(frame)
+        levels = {*frame.index.names} - {None}
+        # `exported` adds the index where `reset_index` fails, or would give a key a name of several levels.
+        if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
+            frame = frame.reset_index()
+    elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
+        sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
+        raise TypeError(sentence)
+    converted: Any
+    whole = [*keys] if len(keys) == 1 else []
+    converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
+    if polars is not None and isinstance(converted, polars.DataFrame):
+        converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
+    table = as_table(converted)
+    if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
+        raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
+    if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
+        raise PipelineError(f"key: {what} has no column {missing[0]!r}: it has {', '.join(table.column_names)}")
+    fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
+
+
+def _kinds(function: Callable[..., Any]) -> dict[str, str]:
+    """Return the kind of frame for each parameter, by its annotation."""
+    hints: dict[str, Any] = {}
+    # A name in an annotation may be unknown at run time. Then its text decides.
+    with suppress(NameError, TypeError):
+        hints = get_type_hints(function)
+    kinds = {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        hint = hints.get(name, parameter.annotation)
+        text = f"{hint.__module__}.{hint.__name__}" if isinstance(hint, type) else str(hint)
+        kinds[name] = "lazy" if text.endswith("LazyFrame") else _PREFIXES.get(text.partition(".")[0], "pyarrow")
+    return kinds
+
+
+class Query:
+    """The query of a pipeline."""
+
+    def __init__(self, spec: Spec) -> None:
+        """Check that the query has a parameter for each input."""
+        self.spec = spec
+        self._connection: Any = None
+        self._has_ends = False
+        # The parts without a type that the query has needed as text.
+        self._texts: list[Path] = []
+        # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
+        self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
+        self._logged: set[Path] = set()
+        # The columns that each statement compares with a text, until an input shows whether they have times.
+        self._compared: dict[str, set[Path]] = {}
+        # The types that DuckDB gave the columns of each result of the SQL, by topic and column.
+        self.sql_types: dict[str, dict[str, Any]] = {}
+        for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
+            if schema is not None:
+                # It raises if the schema is wrong.
+                _first_misfit(pa.table({}), schema, spec.value_format)
+        names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
+        if isinstance(spec.query, str | dict):
+            reads_windows = spec.sql is not None and spec.sql.reads_windows
+            self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
+            if len({name.lower() for name in names}) < len(names):
+                sentence = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
+                raise ValueError(sentence)
+        else:
+            self.kinds = _kinds(spec.query)
+            if inspect.iscoroutinefunction(spec.query):
+                sentence = f"the function of pipeline {spec.name!r} is async: it must be an ordinary one"
+                raise TypeError(sentence)
+            try:
+                inspect.signature(spec.query).bind(**dict.fromkeys({*names, *({"windows"} & {*self.kinds})}))
+            except TypeError as error:
+                sentence = f"the function of pipeline {spec.name!r} needs a parameter for each of {names}: {error}"
+                raise TypeError(sentence) from None
+        self.wants_windows = "windows" in self.kinds and "windows" not in names
+        if self.wants_windows and spec.window is None:
+            sentence = f"the query of pipeline {spec.name!r} uses windows, and the pipeline has no window"
+            raise ValueError(sentence)
+        if self.wants_windows and spec.sessions is not None:
+            sentence = f"the query of pipeline {spec.name!r} uses windows, which sessions lack: no session is empty"
+            raise ValueError(sentence)
+
+    @property
+    def has_side_effects(self) -> bool:
+        """Whether it is SQL that writes files or commits, so that it must get no rows but those of its calls."""
+        return self.spec.sql is not None and not self.spec.sql.kinds.isdisjoint({"COPY", "EXPORT", "TRANSACTION"})
+
+    def __call__(
+        self, call: Call, empty: Mapping[str, pa.Table], tables: Mapping[str, pa.Table]
+    ) -> dict[str, pa.Table]:
+        """Return the results by topic. `empty` has the columns of each input of rows.
+
+        The inputs get the column `window_end` only if the query fails without it, so that `SELECT *` does not write it.
+        """
+        spec, grid = self.spec, self.spec.grid
+        inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
+        inputs.update({name: visible(table) for name, table in tables.items()})
+        inputs.update(spec.frames)
+        if grid is None:
+            return self._results(inputs)
+        if self.wants_windows:
+            bounds = integers(grid.boundaries(call.start, call.end))
+            starts, ends = (it.cast(_instant(grid)) for it in (bounds[:-1], pc.add(bounds[1:], integer(spec.overlap))))
+            inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
+        results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
+        if not self._has_ends and spec.sessions is None:
+            with suppress(*mistakes() if names_end else ()):
+                results = self._results(inputs)
+        if results is None:
+            results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
+            self._has_ends = True
+        # The last row of a key replaces its state, so such a result keeps its order.
+        return {
+            it: table if it in spec.states else self._sorted(it, table, call, grid) for it, table in results.items()
+        }
+
+    def _input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
+        if (grid := self.spec.grid) is None:
+            return concat([visible(part) for part in parts])
+        own = (TIME, EXACT, START, END)
+        table = concat([it.select([c for c in it.column_names if c in own or not c.startswith(OWN)]) for it in parts])
+        # The time column may be finer than milliseconds. The sort is stable, so partition and offset come next.
+        exact = [it for it in self.spec.rows[name].time_names if it in table.column_names][:1]
+        finer = [it for it in exact if table[it].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
+        finer = [EXACT] if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type) else finer
+        table = table.take(pc.sort_indices(table.select([TIME, *finer]).combine_chunks(), _ascending([TIME, *finer])))
+        table, starts = in_their_windows(self.spec, call, table)
+        bounds = {"window_start": starts}
+        if self.spec.sessions is not None:
+            bounds["window_end"] = table[END] if table.num_rows else starts
+        table = visible(table)
+        for bound, times in bounds.items():
+            if bound in table.column_names:
+                table = table.rename_columns(
+                    [f"value.{it}" if re.fullmatch(rf"(value\.)*{bound}", it) else it for it in table.column_names]
+                )
+            table = table.append_column(bound, times.cast(_instant(grid)))
+        return table
+
+    def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
+        """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
+        if not (parts := untyped.untyped_parts(inputs)):
+            return self._converted(self._run(inputs))
+        self._log_untyped_columns(inputs, parts)
+        has_texts = False
+        try:
+            results = self._converted(self._run(inputs))
+        except self._failures() as error:
+            if (found := self._with_fewest_texts(inputs, parts)) is None:
+                if isinstance(error, mistakes()):
+                    error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
+                raise
+            results, has_texts = found, True
+        typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
+        for topic, table in results.items():
+            if (form := self.spec.inferred_format(topic)) == "json":
+                continue
+            if self.spec.sql is None or self.has_side_effects or form == "json-schema":
+                names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
+            else:
+                doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
+                names = {it.name for it in table.schema if it.name in doubles and it.type != pa.float64()}
+            plain = untyped.without_types(table, names, has_texts, typed)
+            plain = untyped.without_decimals(plain, names - self.spec.key_names())
+            results[topic] = with_placeholders(plain) if form == "protobuf" else plain
+        return results
+
+    def _later_doubles(
+        self, inputs: untyped.Tables, parts: list[Path], texts: list[Path], words: Container[str]
+    ) -> set[str]:
+        """Return the columns of an SQL result that are doubles once an untyped part has fractions, or lists of them.
+
+        Until then, `sum(part)` and `coalesce(part, 0.0)` are decimals, which no version of a schema can widen.
+        """
+        schemas = [table.schema for table in inputs.values()]
+        if schemas != self._doubles[0]:
+            names, empty = set(), {name: table[:0] for name, table in inputs.items()}
+            empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
+            named = [it for it in parts if it[-1].lower() in words]
+            for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
+                # The query need not work on numbers, nor without rows.
+                with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
+                    result = self._run(untyped.with_type(empty, [part], kind))
+                    for table in result.values() if isinstance(result, dict) else [result]:
+                        names |= {it.name for it in table.schema if it.type == pa.float64()}
+            self._doubles = schemas, names
+        return self._doubles[1]
+
+    def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
+        """Log once for each column that pandas gets as objects: they compare and compute unlike its later type."""
+        columns = {it for it in parts if self.kinds.get(it[0]) == "pandas" and len(inputs[it[0]])} - self._logged
+        if new := sorted(it for it in columns if pa.types.is_null(inputs[it[0]][it[1]].type)):
+            self._logged |= {*new}
+            found = "pandas gets None, so a result may differ from that of a backfill"
+            LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
+
+    def _failures(self) -> tuple[type[BaseException], ...]:
+        """Return the errors after which the query is tried with other types. A function may raise any."""
+        polars = imported("polars")
+        of_functions = (Exception, *([polars.exceptions.PanicException] if polars else []))
+        return of_functions if self.spec.sql is None else mistakes()
+
+    def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
+        """Return the results with text for only those untyped parts that need it; `None` if the query still fails."""
+
+        def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
+            typed = untyped.with_type(inputs, texts, pa.string())
+            with suppress(*self._failures()):
+                return self._converted(self._run(typed))
+            return None
+
+        if self.has_side_effects:
+            return attempt(parts)
+        if (known := sorted({*self._texts} & {*parts})) and (results := attempt(known)) is not None:
+            return results
+        self._texts, results = untyped.fewest_texts(parts, attempt) or ([], None)
+        return results
+
+    def _converted(self, results: Any) -> dict[str, pa.Table]:
+        spec = self.spec
+        is_exact = spec.sql is not None or not isinstance(results, Mapping)
+        if not isinstance(results, Mapping):
+            results = {spec.output or NO_TOPIC: results}
+        if looped := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
+        if spec.state_topic in results:
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which has its state")
+        tables = {}
+        for topic, frame in results.items():
+            if frame is not None:
+                what = f"the result for {topic}" if topic else "the result"
+                tables[topic] = to_table(
+                    frame, what, spec.keys_of(topic), spec.inferred_format(topic), spec.sql is not None
+                )
+        _check_tombstones(spec, tables, is_exact)
+        return tables
+
+    def _run(self, inputs: dict[str, pa.Table]) -> Any:
+        if not isinstance(self.spec.query, str | dict):
+            return self.spec.query(
+                **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
+            )
+        duckdb = needs("duckdb", "a pipeline in SQL")
+        if self._connection is None:
+            self._connection = duckdb.connect()
+            zone = self.spec.grid.zone if self.spec.grid is not None else None
+            self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
+        kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
+        is_guarded = "ATTACH" in kinds and "TRANSACTION" not in kinds
+        # What the SQL creates, such as a macro, must not reach the next call.
+        self._connection.begin()
+        try:
+            if is_guarded:
+                # A transaction of DuckDB writes to one database only, so DuckDB refuses to write to an attached one.
+                self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
+            if isinstance(self.spec.query, dict):
+                return {name: self._select(name, statement, inputs) for name, statement in self.spec.query.items()}
+            return self._select(self.spec.output or NO_TOPIC, self.spec.query, inputs)
+        except duckdb.TransactionException as error:
+            if not is_guarded:
+                raise
+            sentence = (
+                f"the SQL of pipeline {self.spec.name!r} writes to an attached database, which would be rolled back"
+            )
+            raise PipelineError(f"{sentence}: select the rows, and copy them from the output topic") from error
+        finally:
+            self._connection.rollback()
+
+    def _select(self, topic: str, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
+        for name, table in inputs.items():
+            self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
+        self._warn_of_times_as_text(query, inputs)
+        if (result := self._connection.sql(query)) is None:
+            raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
+        self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
+        return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
+
+    def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
+        """Warn once of each inferred field of JSON that has times as text, and that a query compares with a text."""
+        if query not in self._compared:
+            self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
+        for name in [*self.spec.rows, *self.spec.tables]:
+            given = self.spec.rows.get(name) or self.spec.tables[name]
+            is_json = given.options["value_format"] in (None, "auto", "json")
+            if not is_json or given.options["schema"] is not None or given.options["parse_dates"]:
+                continue
+            for compared in sorted(self._compared[query]):
+                cells = _column_at(inputs[name], compared)
+                if cells is not None and cells.null_count < len(cells):
+                    self._compared[query].remove(compared)
+                    if as_dates(cells.drop_null()[:1000]) is not None:
+                        warnings.warn(hints.compared_as_text(".".join(compared), given.topic), stacklevel=1)
+
+    def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
+        """Sort a result by its times, so that its order does not depend on how many windows a call has."""
+        unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
+        bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
+        named = [it for it in (*bounds, *self.spec.time_names()) if it in table.column_names]
+        first = [it for it in named if not any(of(table[it].type) for of in unsortable)]
+        stamps = [it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type)]
+        statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
+        is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
+        if not first and table.num_rows > 1:
+            first = _renamed_time(table, stamps, call, grid, is_ordered)[:1]
+        columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
+        return table.sort_by(_ascending(columns)) if columns else table
+
+
+def _column_at(table: pa.Table, name: Path) -> Any:
+    """Return the field of the values that a name in SQL means, which may begin with that of its table."""
+    columns = {it.lower(): it for it in table.column_names if it not in OF_RECORDS}
+    for first, *inner in filter(None, (name, name[1:])):
+        if first in columns:
+            return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]
+    return None
+
+
+def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
+    """Refuse a column of tombstones that cannot work. With `is_exact`, the query always returns these results."""
+    filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
+    marked = {name: it for name, table in filled.items() if (it := spec.tombstones_of(name)) in table.column_names}
+    if is_exact and not marked and (named := [it for it in map(spec.tombstones_of, filled) if it is not None]):
+        raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {named[0]!r}")
+    for name, column in marked.items():
+        if (cells := filled[name][column]).type != pa.bool_():
+            if cells.null_count < len(cells):
+                raise PipelineError(f"tombstones: column {column!r} of the result is {cells.type}: it must be boolean")
+            results[name] = filled[name].drop_columns(column)
+        if not spec.keys_of(name) and name != NO_TOPIC and (name not in spec.states or name == spec.output):
+            raise PipelineError(f"tombstones: a tombstone deletes a key, and topic {name} has no key=")
+
+
+def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
+    """Return the columns by which a result may be sorted that has neither `window_start` nor the time by name."""
+    numbers = [it.name for it in table.schema if it.type == pa.int64()]
+    times = {it: millis_of(table[it]) for it in stamps + numbers}
+    spans = {it: pc.min_max(cells).as_py() for it, cells in times.items() if cells.null_count < table.num_rows}
+    within = [it for it, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
+    boundaries = [it for it in within if floor(times[it], grid).equals(times[it])]
+    rising = [it for it in stamps if it in spans and pc.all(pc.less_equal(times[it][:-1], times[it][1:])).as_py()]
+    if is_ordered:
+        return [] if any(spans[it]["min"] < spans[it]["max"] for it in rising) else boundaries
+    return [it for it in rising + stamps if it in within] or boundaries
+
+
+def _ascending(columns: list[str]) -> list[tuple[str, str]]:
+    return [(name, "ascending") for name in columns]
+
+
+def _instant(grid: Grid) -> pa.DataType:
+    return pa.timestamp("ms", grid.zone or "UTC")
+
+
+def mistakes() -> tuple[type[Exception], ...]:
+    """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
+    polars, duckdb = imported("polars"), imported("duckdb")
+    of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
+    return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
+
+
+def _with_ends(table: pa.Table, grid: Grid, overlap: int) -> pa.Table:
+    """Add the column `window_end`, unless a field has that name."""
+    if "window_end" in table.column_names:
+        return table
+    starts = pc.unique(table["window_start"])
+    ends = integers(grid.end(start) + overlap for start in starts.cast(pa.int64()).to_pylist()).cast(starts.type)
+    return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))

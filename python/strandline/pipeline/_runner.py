@@ -1,0 +1,104 @@
+"""The run of a pipeline: it waits for its inputs, loads its state, and takes steps."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+from strandline._base.clock import monotonic
+from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.log import Ownership
+from strandline._jobs.origins import lineage_of_topic
+from strandline._jobs.runner import BaseRunner
+from strandline._jobs.status import PipelineStatus
+from strandline._jobs.topics import exists, lag_of
+from strandline.pipeline._starts import latest
+from strandline.pipeline._steps import QueryFailed, Steps
+from strandline.pipeline._writer import FORMAT, StepWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._query import Query
+    from strandline.pipeline._specs import Spec
+
+
+class Runner(BaseRunner[PipelineStatus]):
+    """Runs a pipeline."""
+
+    kind = "pipeline"
+
+    def __init__(
+        self, spec: Spec, query: Query, client: Any, until: str | None = None, now: Callable[[], float] = monotonic
+    ) -> None:
+        """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
+        if spec.output is None and isinstance(spec.query, str):
+            raise spec.needs_output()
+        super().__init__(spec.name, client, until, PipelineStatus())
+        self.spec, self.query, self.now = spec, query, now
+        # The start, if it was fixed before all inputs existed.
+        self.origin: dict[str, Any] | None = None
+        # The offsets at which a run with `until` ends.
+        self.targets: dict[Key, int] | None = None
+        self._awaits_inputs = until is None
+        advice = f"reset(start=strandline.committed({spec.name!r})) continues after the rows that were read"
+        self.ownership = Ownership(self, FORMAT, f", so the next run would begin again: {advice}, without open windows")
+
+    def begin(self, writer: StepWriter) -> Steps:
+        """Load the state with a new producer, and commit the start of its steps."""
+        steps = Steps(self, writer, self.ownership.load(writer))
+        self.note_id_saved()
+        return steps
+
+    def _await_inputs(self) -> None:
+        """Wait until the topics of the inputs exist. All records of a topic that is created later are new."""
+        spec = self.spec
+        tables = [table.topic for table in spec.tables.values() if not spec.may_write(table)]
+        missing = [it for it in [*(rows.topic for rows in spec.rows.values()), *tables] if not exists(self.client, it)]
+        if missing and isinstance(spec.start, str) and spec.start == "latest":
+            self.origin = latest(spec, self.client, missing)
+        self.await_topics(missing)
+
+    def saved_status(self) -> PipelineStatus:
+        """Return the lag and the last closed window of the saved state."""
+        state = FORMAT.last(self.job, self.client) or {}
+        windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
+        lag = 0
+        waits_for = None
+        for name, rows in self.spec.rows.items():
+            if not exists(self.client, rows.topic):
+                continue
+            lineage = lineage_of_topic(self.client, rows.topic)
+            saved = state.get("inputs", {}).get(name, {})
+            saved_id = saved.get("id")
+            # Before its first call, a pipeline still has its origin, and begins again by itself.
+            if not lineage.continues(saved_id) and saved["topic"] == rows.topic and state.get("origin") is None:
+                waits_for = lineage.remedy(rows.topic)
+            lanes = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
+            positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
+            start = "earliest" if lanes else self.spec.start
+            scan = self.client.topic(rows.topic).scan(start, partitions=rows.options.get("partitions"))
+            lag += lag_of(scan.ranges, positions)
+        closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
+        return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)
+
+    def prepare(self) -> None:
+        """Ask the brokers for the topic with the state."""
+        exists(self.client, self.spec.state_topic)
+
+    def attempt(self) -> None:
+        """Continue from the state with a new producer."""
+        if self._awaits_inputs:
+            self._await_inputs()
+            self._awaits_inputs = False
+        self.ownership.check()
+        try:
+            with closing(StepWriter(self.spec, self.client, self.pause)) as writer:
+                steps = self.begin(writer)
+                self.note_begun()
+                with closing(Arrivals(self.client, self.pause)) as arrivals:
+                    steps.run(arrivals)
+        except QueryFailed as failed:
+            self.has_query_failed = True
+            raise failed.args[0] from failed.args[0].__cause__

@@ -1,0 +1,355 @@
+"""The description of a pipeline and its inputs."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from strandline._base.arguments import convert
+from strandline._jobs.identity import JobId
+from strandline._jobs.topics import OF_RECORDS as OF_RECORDS
+from strandline._schemas import for_scan, is_by_topic
+from strandline.errors import PipelineError as PipelineError
+from strandline.pipeline._grid import DAY, Grid
+from strandline.pipeline._sql import Sql, of_all
+from strandline.scan._formats import canonical
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    import pyarrow as pa
+
+
+def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
+    """Return the milliseconds of a duration. They are rounded unless `is_exact`."""
+    count = round(convert.duration(name, duration) * 1000, 3)
+    if is_exact and count != round(count):
+        sentence = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
+        raise ValueError(sentence)
+    return round(count)
+
+
+def grid_of(window: object, zone: object) -> Grid | None:
+    """Return the windows of these arguments."""
+    name = None if zone is None else str(zone)
+    if name is not None:
+        try:
+            ZoneInfo(name)
+        except (ZoneInfoNotFoundError, ValueError, OSError):
+            sentence = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
+            raise ValueError(sentence) from None
+    if isinstance(window, str) and (found := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
+        months = int(found[1]) * (1 if found[2] else 12)
+        return Grid(months * 31 * DAY, months, name)
+    size = None if window is None else millis("window", window, is_exact=True)
+    if name is not None and (size is None or size % DAY):
+        sentence = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
+        raise ValueError(sentence)
+    return None if size is None else Grid(size, 0, name)
+
+
+def windows_of_arguments(window: object, every: object, zone: object) -> dict[str, Any]:
+    """Return the fields of a `Spec` for these arguments."""
+    if isinstance(window, Sessions):
+        if every is not None or zone is not None:
+            sentence = "window is sessions(...): it takes neither every nor zone"
+            raise ValueError(sentence)
+        return {"grid": Grid(1), "sessions": window}
+    grid = grid_of(window, zone)
+    if every is None:
+        return {"grid": grid}
+    if grid is None or not grid.is_fixed:
+        sentence = f'every is {every!r}: it needs a window of a fixed length, such as "10m", without a zone'
+        raise ValueError(sentence)
+    if not 0 < (step := millis("every", every, is_exact=True)) <= grid.size:
+        sentence = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
+        raise ValueError(sentence)
+    return {"grid": Grid(step), "overlap": grid.size - step}
+
+
+def scan_options(**options: Any) -> dict[str, Any]:
+    """Check the `ReadOptions` of an input, and return them as its scans take them. `None` leaves a format open."""
+    errors = options["errors"]
+    if errors not in ("raise", "null", "reject", "column"):
+        sentence = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
+        raise ValueError(sentence)
+    checked = {**options, "errors": "column" if errors == "reject" else errors}
+    for name in ("key_format", "value_format"):
+        checked[name] = options[name] and canonical(options[name])
+    if (columns := options.get("columns")) is not None:
+        names = [columns] if isinstance(columns, str) else columns
+        checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
+    if options.get("schema") is not None:
+        checked["schema"] = for_scan(options["schema"])
+    if (partitions := options.get("partitions")) is not None:
+        checked["partitions"] = convert.numbers("partitions", partitions)
+    return checked
+
+
+def source_of(options: Mapping[str, Any], column: str) -> str:
+    """Return the name that a column has before `columns=` renames it."""
+    return str((options.get("columns") or {}).get(column, column))
+
+
+@dataclass(frozen=True)
+class Rows:
+    """An input whose records are events; created by `rows`. Margins are in milliseconds."""
+
+    topic: str
+    time: str = "timestamp"
+    before: int = 0
+    after: int = 0
+    options: dict[str, Any] = field(default_factory=dict)
+    unit: str | None = None
+
+    @property
+    def time_source(self) -> str:
+        """The time column before `columns=` renames it."""
+        return source_of(self.options, self.time)
+
+    @property
+    def time_names(self) -> list[str]:
+        """The names that the time column may have after `columns=`."""
+        columns = self.options.get("columns")
+        if columns is None:
+            bare = self.time.removeprefix("value.")
+            return [self.time] if bare in OF_RECORDS else [self.time, bare]
+        return [name for name, source in columns.items() if source == self.time_source]
+
+
+@dataclass(frozen=True)
+class Table:
+    """An input with the last row of each key; created by `table`."""
+
+    topic: str
+    key: str
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class State:
+    """An input with rows by key that the pipeline's own results replace; created by `state`."""
+
+    key: list[str]
+    schema: pa.Schema
+    ttl: int | None = None
+
+
+@dataclass(frozen=True)
+class Sessions:
+    """Windows that end after a pause in the rows of a key; created by `sessions`."""
+
+    gap: int
+    by: list[str]
+    longest: int | None = None
+
+
+@dataclass(frozen=True)
+class Spec:
+    """A pipeline. Durations are in milliseconds."""
+
+    name: str
+    query: str | dict[str, str] | Callable[..., Any]
+    rows: dict[str, Rows]
+    tables: dict[str, Table]
+    output: str | None
+    key: str | list[str] | Mapping[str, str | list[str]] | None
+    value_format: str | None
+    grid: Grid | None
+    lateness: int
+    idle: int | None
+    start: Any
+    batch_rows: int
+    memory: int
+    keep_key: bool = True
+    states: dict[str, State] = field(default_factory=dict)
+    tombstones: str | Mapping[str, str] | None = None
+    # With sessions, the grid has milliseconds. With overlapping windows it has their starts, and each window is longer
+    # than a step of the grid by `overlap`.
+    sessions: Sessions | None = None
+    overlap: int = 0
+    output_schema: Any = None
+    # The inputs that are frames, which each call gets whole.
+    frames: dict[str, pa.Table] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work together."""
+        self.job.check_name()
+        has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
+        for is_wrong, sentence in [
+            (not self.rows, "it needs at least one input of rows"),
+            (self.window == 0, "window must be at least 1 ms"),
+            (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
+            (has_margins and (self.sessions or self.overlap), "before and after need tumbling windows"),
+            (has_margins and any(it.ttl for it in self.states.values()), "ttl does not work with before and after"),
+            (
+                not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(it), re.ASCII) for it in self.states),
+                "the name of a state is part of a topic's name, so it must have only letters, digits, _, . and -",
+            ),
+            ({*map(type, statements)} != {str}, "a query that is a dict must have an SQL statement for each result"),
+            (
+                isinstance(self.query, dict) and self.output not in (None, *self.query),
+                f"its query is a dict, and has no statement for the output {self.output}",
+            ),
+            (self.batch_rows < 1, "batch_rows must be at least 1"),
+            (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
+            (self.output == self.state_topic, "its output must not be the topic of its state"),
+            (
+                isinstance(self.key, dict) and self.output is not None and self.output not in self.key,
+                f"key is a dict of topic to columns, and lacks the output {self.output}",
+            ),
+            (
+                is_by_topic(self.output_schema) and self.output not in (None, *self.output_schema),
+                f"output_schema is a dict of topic to schema, and lacks the output {self.output}",
+            ),
+            (
+                self.value_format not in (None, "json", "json-schema", "avro", "protobuf"),
+                'value_format must be "json", "json-schema", "avro" or "protobuf"',
+            ),
+            (
+                is_by_topic(self.output_schema)
+                and self.sql is not None
+                and {*self.output_schema} - {*self.named_outputs()},
+                f"output_schema is a dict of topic to schema, and must name only its outputs, {self.named_outputs()}",
+            ),
+        ]:
+            if is_wrong:
+                sentence = f"pipeline {self.name!r}: {sentence}"
+                raise ValueError(sentence)
+
+    @property
+    def job(self) -> JobId:
+        """Its kind and its name."""
+        return JobId("pipeline", self.name)
+
+    @property
+    def window(self) -> int | None:
+        """The time between the starts of two windows."""
+        return None if self.grid is None else self.grid.size
+
+    @property
+    def has_margins(self) -> bool:
+        """Whether an input has `before` or `after`."""
+        return any(rows.before or rows.after for rows in self.rows.values())
+
+    def after(self, name: str) -> int:
+        """Return for how long after the start of the next window a call needs the rows of an input."""
+        return self.rows[name].after + self.overlap
+
+    def session_sources(self, name: str) -> list[str]:
+        """Return the columns of an input that identify its sessions, before `columns=` renames them."""
+        by = self.sessions.by if self.sessions is not None and name in self.rows else []
+        return [source_of(self.rows[name].options, it) for it in by]
+
+    @cached_property
+    def sql(self) -> Sql | None:
+        """The facts about its SQL; `None` for a function."""
+        if isinstance(self.query, str | dict):
+            return of_all([self.query] if isinstance(self.query, str) else self.query.values())
+        return None
+
+    def topic_of_state(self, name: str) -> str:
+        """Return the compacted topic with the rows of a `state` input."""
+        return f"{self.state_topic}-{name}"
+
+    def named_outputs(self) -> list[str]:
+        """Return the topics that it is known to write before its query has run."""
+        named = [it for it in self.query if it not in self.states] if isinstance(self.query, dict) else []
+        return [*dict.fromkeys(named if self.output is None else [self.output, *named])]
+
+    def schema_of(self, result: str) -> Any:
+        """Return the schema that is declared for a result, if there is one. A state has its own."""
+        if result in self.states and result != self.output:
+            return None
+        return self.output_schema.get(result) if is_by_topic(self.output_schema) else self.output_schema
+
+    def inferred_format(self, result: str) -> str:
+        """Return the format for which a result's types are prepared. Under a declared schema they stay as they are."""
+        return "json" if self.schema_of(result) is not None else self.value_format or "json"
+
+    def value_of(self, result: str, columns: list[str]) -> list[str]:
+        """Return those of a result's columns that are in its values."""
+        left_out = [self.tombstones_of(result), *([] if self.keep_key else self.keys_of(result))]
+        return [name for name in columns if name not in left_out]
+
+    def tombstones_of(self, result: str) -> str | None:
+        """Return the column that marks the deletions in a result, if the result has it."""
+        return (
+            self.tombstones
+            if self.tombstones is None or isinstance(self.tombstones, str)
+            else self.tombstones.get(result)
+        )
+
+    @property
+    def state_topic(self) -> str:
+        """The compacted topic with the offsets and clocks."""
+        return self.job.state_topic
+
+    @property
+    def rejected_topic(self) -> str:
+        """The topic of rows that go into no call."""
+        return f"{self.name}-rejected"
+
+    def settings(self) -> dict[str, Any]:
+        """Return what decides which rows go into which call. It must not change while a state exists."""
+        inputs = {
+            name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
+            for name, rows in self.rows.items()
+        }
+        settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+        if self.grid is not None and not self.grid.is_fixed:
+            settings |= {"months": self.grid.months, "zone": self.grid.zone}
+        if self.overlap:
+            settings["overlap"] = self.overlap
+        if self.sessions is not None:
+            settings["sessions"] = [self.sessions.gap, self.sessions.by, self.sessions.longest]
+        return settings
+
+    def times(self) -> dict[str, str]:
+        """Return the time column of each input of rows, before `columns=` renames it, with any unit but ms."""
+        units = {name: "" if rows.unit in (None, "ms") else f" in {rows.unit}" for name, rows in self.rows.items()}
+        return {name: rows.time_source + units[name] for name, rows in self.rows.items()}
+
+    def time_names(self) -> dict[str, str | None]:
+        """Return the names under which a result may have the time columns of the inputs, with their units."""
+        return {it: rows.unit for rows in self.rows.values() for it in (rows.time, *rows.time_names)}
+
+    def first_like(self, name: str) -> str:
+        """Return the first input that reads the same records as this one, and so rejects the same rows."""
+
+        def identity(rows: Rows) -> list[Any]:
+            return [rows.topic, rows.time_source, rows.unit, rows.options | {"columns": None}]
+
+        return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name]))
+
+    def may_write(self, table: Table) -> bool:
+        """Return whether a table may be the pipeline's own output, whose topic it creates."""
+        return table.topic == self.output or (self.output is None and "schema" in table.options)
+
+    def key_of(self, topic: str) -> str | list[str] | None:
+        """Return the columns that become the key of the records in an output topic."""
+        if topic in self.states and topic != self.output:
+            return None
+        return self.key if self.key is None or isinstance(self.key, str | list) else self.key.get(topic)
+
+    def keys_of(self, topic: str) -> list[str]:
+        """Return the same columns as a list."""
+        key = self.key_of(topic)
+        return [key] if isinstance(key, str) else key or []
+
+    def key_names(self) -> set[str]:
+        """Return the columns of the keys in all output topics."""
+        topics = [""] if self.key is None or isinstance(self.key, str | list) else self.key
+        return {name for topic in topics for name in self.keys_of(topic)}
+
+    def needs_output(self) -> PipelineError:
+        """Return the error for results that have no topic."""
+        return PipelineError(f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to frame")
+
+    def needs_reset(self, problem: str) -> PipelineError:
+        """Return the error for a state that cannot be continued."""
+        advice = "reset() forgets its state, and its start= decides which results are written again"
+        return PipelineError(f"pipeline {self.name!r} cannot continue, because {problem}: {advice}")

@@ -1,0 +1,158 @@
+"""Whether a saved state is continued, and where a pipeline without one, or a preview, begins to read."""
+
+from __future__ import annotations
+
+import datetime as dt
+import operator
+import warnings
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from strandline._jobs.origins import lineage_of_topic
+from strandline.pipeline._lanes import NEVER
+from strandline.pipeline._windows import Start
+
+if TYPE_CHECKING:
+    from strandline._jobs.topics import Ranges
+    from strandline.pipeline._inputs import Reader
+    from strandline.pipeline._specs import Spec
+
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+
+
+def _time_of(topic: Any, position: Any) -> int | None:
+    """Return the milliseconds of a position that is a time."""
+    since: int | None = topic.scan(position, columns=["offset"])._native.state()["times"][0]
+    return since
+
+
+def _at(millis: int) -> dt.datetime:
+    return _EPOCH + dt.timedelta(milliseconds=max(millis, 0))
+
+
+def _offset_in(start: Any, partition: int) -> int:
+    """Return the offset that a position names for a partition, or 0."""
+    if isinstance(start, Mapping):
+        start = start.get(partition)
+    elif isinstance(start, list | tuple):
+        start = start[partition] if partition < len(start) else None
+    return operator.index(start) if hasattr(start, "__index__") else 0
+
+
+def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
+    """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
+    topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
+    if (time := _time_of(topics[0], start)) is not None:
+        return {"start": time}
+    starts: dict[str, dict[str, int]] = {}
+    ahead: dict[str, dict[str, int]] = {}
+    for topic in topics:
+        for index, (first, _) in topic.scan(start, columns=["offset"]).ranges.items():
+            starts.setdefault(topic.name, {})[str(index)] = first
+            if (offset := _offset_in(start, index)) > first:
+                ahead.setdefault(topic.name, {})[str(index)] = offset
+    return {"starts": starts, "ahead": ahead}
+
+
+def latest(spec: Spec, client: Any, missing: list[str]) -> dict[str, Any]:
+    """Return the start "latest" as `fixed` does, while the topics `missing` do not exist."""
+    starts = {}
+    for topic in (rows.topic for rows in spec.rows.values()):
+        ranges = {0: (0, 0)} if topic in missing else client.topic(topic).scan("latest", columns=["offset"]).ranges
+        starts[topic] = {str(index): first for index, (first, _) in ranges.items()}
+    return {"starts": starts}
+
+
+def continued(spec: Spec, client: Any, state: dict[str, Any]) -> dict[str, Any]:
+    """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
+    if "windows" not in state:
+        return {"origin": {it: state[it] for it in ("start", "starts", "ahead") if it in state}}
+    if "origin" not in state:
+        state = {**state, "origin": _earlier_origin(state)}
+    if (problem := _difference(spec, state)) is not None:
+        if state["origin"] is None:
+            raise spec.needs_reset(problem)
+        return {"origin": state["origin"]}
+    for name, rows in spec.rows.items() if state["origin"] is not None else ():
+        if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
+            return {}
+    if state.get("times") == spec.times():
+        return state
+    # Without a window the time column may change, and its clocks begin again.
+    again = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
+    lanes = {name: {at: lane | again for at, lane in its.items()} for name, its in state["windows"]["lanes"].items()}
+    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": lanes}}
+
+
+def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the start of a state that does not say whether it has had a call, if no window of it has closed."""
+    settings, windows = state["settings"], state["windows"]
+    if settings["window"] is None or windows["closed"] is not None:
+        return None
+    if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
+        return {"start": time}
+    starts: dict[str, dict[str, int]] = {}
+    for name, lanes in windows["lanes"].items():
+        starts.setdefault(settings["inputs"][name][0], {}).update({at: lane["oldest"] for at, lane in lanes.items()})
+    return {"starts": starts, "ahead": windows.get("ahead", {})}
+
+
+def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
+    """Name a setting that decides which rows go into which call, and that has changed since a state was saved."""
+
+    def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
+        has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
+        return {
+            "zone was": settings.get("zone"),
+            "months in a window were": settings.get("months", 0),
+            "sessions (gap in ms, by, longest) were": settings.get("sessions"),
+            "window in ms was": settings["window"] and settings["window"] + settings.get("overlap", 0),
+            "every in ms was": settings["window"],
+            "lateness in ms was": settings["lateness"],
+            "topics of rows were": {name: it[0] for name, it in inputs.items()},
+            "time columns were": {name: times.get(name) for name in inputs} if has_window else None,
+            "margins in ms were": {name: it[2:4] for name, it in inputs.items()},
+            "partitions were": {name: it[4] or "all" for name, it in inputs.items()},
+        }
+
+    old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
+    return next((f"its {name} {old[name]} and not {new[name]}" for name in new if old[name] != new[name]), None)
+
+
+def first_ranges(
+    spec: Spec, client: Any, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
+) -> tuple[Start, dict[str, Ranges]]:
+    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`.
+
+    Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
+    """
+    if "start" in saved:
+        if (
+            spec.grid is not None
+            and spec.sessions is None
+            and all(it.time_source == "timestamp" for it in spec.rows.values())
+        ):
+            begin = spec.grid.floor(saved["start"])
+            found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
+            return Start(begin=begin), found
+        start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
+        found = {name: readers[name].bounds(_at(saved["start"]), end) for name in spec.rows}
+    else:
+        start, found = Start(ahead=saved.get("ahead", {})), {}
+        for name, rows in spec.rows.items():
+            # An input that was added after the reset has no saved offsets.
+            firsts = saved["starts"].get(rows.topic, {})
+            bounds = readers[name].bounds("earliest" if firsts else spec.start, end)
+            found[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
+    _warn_of_skipped(spec, readers, start, found)
+    return start, found
+
+
+def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
+    is_ahead = bool(start.ahead) or _at(start.since) > dt.datetime.now(dt.timezone.utc)
+    for name in found if spec.window is not None else ():
+        log = readers[name].bounds()
+        if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
+            sentence = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
+            warnings.warn(f"{sentence}, so its first windows and margins may lack rows", stacklevel=2)
+            return

@@ -1,0 +1,515 @@
+"""The steps of a pipeline: each one reads, closes windows, calls the query and commits."""
+
+from __future__ import annotations
+
+import logging
+import re
+import warnings
+from typing import TYPE_CHECKING, Any
+
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._base.arrow import empty_table, integer, text
+from strandline._jobs.arrivals import LOOK
+from strandline._jobs.display import newest_rows
+from strandline._jobs.pace import StepPace
+from strandline._jobs.topics import exists
+from strandline.pipeline import _failovers as failovers, _topics as topics
+from strandline.pipeline._changelogs import Changelog
+from strandline.pipeline._checks import Trial
+from strandline.pipeline._idle import Idleness, fed_lanes
+from strandline.pipeline._inputs import Reader, by_partition, search_all, watermark_readers
+from strandline.pipeline._lanes import LATE, NEVER
+from strandline.pipeline._memory import Memory
+from strandline.pipeline._merge import Merge
+from strandline.pipeline._outputs import note_key
+from strandline.pipeline._query import NO_TOPIC, mistakes
+from strandline.pipeline._sessions import SessionWindows, windows_of
+from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._tables import KeptTable
+from strandline.pipeline._waits import wait_of
+from strandline.pipeline._watermarks import Mark
+from strandline.pipeline._windows import Call
+from strandline.pipeline._writer import rejections
+from strandline.scan import Committed
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.topics import Ranges
+    from strandline.pipeline._idle import Fed
+    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._runner import Runner
+    from strandline.pipeline._writer import PipelineState, StepWriter
+
+LOG = logging.getLogger("strandline")
+# How often to look for what no record announces, such as the end of an idle time, in seconds.
+POLL = 0.02
+# How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
+CHORES = 1.0
+# After how many seconds the log names what keeps windows open.
+STALLED = 5.0
+
+
+class QueryFailed(Exception):
+    """Carries an error of the user's query past the retries."""
+
+
+class Steps:
+    """The steps of one producer. After any failure it is dropped, because its memory may be ahead of the state."""
+
+    def __init__(self, runner: Runner, writer: StepWriter, saved: PipelineState | None) -> None:
+        """Check that the saved state can be continued and that the topics are fit, and commit the start."""
+        self.runner, self.writer, self.until = runner, writer, runner.until
+        spec = self.spec = runner.spec
+        if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets():
+            sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
+            warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
+        saved = saved or {}
+        failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
+        state = continued(spec, runner.client, {**saved})
+        inputs = state.get("inputs", {})
+        self.readers = {
+            name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
+        }
+        self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
+        self.watermarks = watermark_readers(spec, self.readers)
+        self.windows = windows_of(spec, runner.query.wants_windows, state.get("windows"))
+        self.memory = Memory(spec)
+        self.merge = Merge(state.get("ranks", {}))
+        self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
+        self.trial = Trial(runner.query, state.get("checked"))
+        self.key_forms: dict[str, str] = state.get("keys", {})
+        # The start, until the first call. A pipeline that has one may begin again with other settings.
+        self.origin: dict[str, Any] | None = state.get("origin")
+        self.fed: dict[Key, Fed] = {}
+        self.known_ends: dict[Key, int] = {}
+        self.drained: list[Key] = []
+        # What it waits for, its last closed window, and since when both are the same.
+        self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
+        self.has_tried_query = False
+        self.committed_at = self.chores_at = runner.now()
+        self.published_wall: int | None = None
+        self.pace = StepPace()
+        # Whether the last step has read all that it could see, in a run that follows its inputs.
+        self.has_caught_up = False
+        topics.check_inputs(spec, runner.client, self.until)
+        self.marks: dict[str, Mark | None] = {}
+        self._open_outputs({topic: Mark(**it) for topic, it in saved.get("outputs", {}).items()})
+        # A table that is missing fails the start; later it would count as an error that may pass.
+        for name in spec.tables:
+            self._table_ends(name)
+        topics.check_tables(spec, runner.client)
+        self.changelogs = self._load_changelogs(state.get("changelogs", {}))
+        if "windows" not in state:
+            self.origin = self.origin or runner.origin or fixed(spec, runner.client, spec.start)
+            self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
+            for name, ranges in found.items():
+                for partition, (offset, _) in ranges.items():
+                    self.windows.open(name, partition, offset)
+        # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
+        self._commit([], [])
+
+    def _load_changelogs(self, saved: dict[str, Any]) -> dict[str, Changelog]:
+        spec, kept = self.spec, {}
+        for name, state in spec.states.items():
+            # Integers of any width have the same identity, and so have texts of any layout.
+            kinds = {
+                it: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(it).type)) for it in state.key
+            }
+            kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
+        if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
+            kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
+        return {
+            topic: Changelog(self.writer, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()
+        }
+
+    def _open_outputs(self, saved: dict[str, Mark]) -> None:
+        spec, named = self.spec, self.spec.named_outputs()
+        for topic in named:
+            self._open_output(topic, saved.get(topic))
+        for topic, mark in saved.items():
+            # Only a function may write other topics than the output.
+            if topic not in named and spec.sql is None and exists(self.runner.client, topic):
+                self._open_output(topic, mark)
+            elif topic not in named:
+                self.writer.retire(topic)
+        if spec.window is not None or any(it.options["errors"] == "column" for it in spec.rows.values()):
+            topics.try_rejected(self.writer)
+
+    def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
+        if topic not in self.marks:
+            self.marks[topic] = topics.open_output(self.writer, topic, saved)
+        return self.marks[topic]
+
+    def run(self, arrivals: Arrivals) -> None:
+        """Take steps until the run is stopped, or has reached its end."""
+        # An idle time is measured to a tenth of its length.
+        look = LOOK if self.idleness is None else min(LOOK, max(POLL, self.idleness.patience / 10))
+        while (seconds := self.take()) is not None:
+            self.runner.pause(seconds)
+            if self.has_caught_up and not seconds:
+                arrivals.wait(self._seen_ends(), look)
+            self.writer.heartbeat()
+
+    def _seen_ends(self) -> dict[tuple[str, int], int]:
+        """Return the ends that the last step has seen in the inputs of rows and in their watermarks."""
+        ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
+        return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
+
+    def take(self) -> float | None:
+        """Take one step. Return the least seconds until the next one, or `None` if the run has reached its end."""
+        runner, lanes = self.runner, self.windows.lanes
+        began = runner.now()
+        self.has_caught_up = False
+        ends = self._ends()
+        if self.until is not None and runner.targets is None:
+            runner.targets = dict(ends)
+        targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
+        is_due = runner.now() > self.chores_at + CHORES
+        readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
+        ranges, was_recovering = self._unread(readable, ends), self.windows.is_recovering
+        has_moved = self._step(ranges, readable, ends)
+        if is_due:
+            for name, table in self.tables.items():
+                table.read(self._table_ends(name))
+            runner.ownership.check_topic()
+            self.chores_at = runner.now()
+        lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
+        runner.report(lag=lag, waits_for=self._wait(ends))
+        if ranges or has_moved:
+            self.pace.note_step(began, runner.now())
+        if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
+            return 0 if ranges or has_moved else POLL
+        self._try_query()
+        if self.until is None:
+            self._keep_publishing()
+            self.has_caught_up = True
+            return self.pace.rest(runner.now())
+        if self.until == "end" or not self._awaits_silent_lane(has_moved):
+            self._finish()
+            return None
+        return POLL
+
+    def _wait(self, ends: dict[Key, int]) -> str | None:
+        """Return what keeps the windows open, and log it if it has stalled the pipeline for a while."""
+        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
+        read = [key for key, end in ends.items() if windows.lanes[key].next >= end]
+        wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
+        if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
+            self.stall = (*found, self.runner.now())
+        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALLED:
+            self.runner.log_once(wait.reason, f"waits for {wait.reason}")
+        return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
+
+    def _ends(self) -> dict[Key, int]:
+        """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
+        ends = {}
+        for name, rows in self.spec.rows.items():
+            for partition, (first, end) in self.readers[name].bounds().items():
+                if (name, partition) not in self.windows.lanes:
+                    self.windows.open(name, partition, first)
+                if (needed := (lane := self.windows.lanes[name, partition]).next) < first:
+                    problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
+                    if not lane.skip_margin(first):
+                        raise self.spec.needs_reset(problem)
+                    LOG.warning("pipeline %r goes on without some rows of a margin: %s", self.spec.name, problem)
+                ends[name, partition] = end
+        return ends
+
+    def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
+        """Read the watermarks. Return the targets without records whose watermark is not committed yet."""
+        for name, reader in self.watermarks.items():
+            own = [key for key in ends if key[0] == name]
+            has_news = any(ends[key] != self.known_ends.get(key) for key in own)
+            if (reader.exists or has_news or is_due) and not reader.read():
+                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in own}
+        self.known_ends = ends
+        return targets
+
+    def _unread(self, targets: dict[Key, int], ends: dict[Key, int]) -> dict[Key, tuple[int, int]]:
+        """Return the offsets to read now. Lanes that are far ahead wait, so that few rows are in memory."""
+        lanes = self.windows.lanes
+        share = max(1, self.spec.batch_rows // len(lanes))
+        if self.windows.is_recovering:
+            unread = {key: (lane.next, min(lane.checked, ends[key])) for key, lane in lanes.items()}
+        elif self.spec.window is None:
+            unread = {
+                key: (self.merge.position(key, lane.next), min(targets[key], lane.next + share))
+                for key, lane in lanes.items()
+            }
+        else:
+            slowest = self.windows.slowest(without=self.idleness.idle if self.idleness else ())
+            can_advance = any(lanes[key].next < targets[key] for key in slowest)
+            may_idle = self.spec.idle is not None and all(lanes[key].next >= ends[key] for key in slowest)
+            may_idle = may_idle and not any(key in self.fed and self.fed[key].has_time for key in slowest)
+            # Waiting until a lane is idle takes long, so it is worth it only to save much memory.
+            may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
+            waiting = {key for key, lane in lanes.items() if lane.lead >= share and (can_advance or may_idle)}
+            unread = {key: (lane.next, targets[key]) for key, lane in lanes.items() if key not in waiting}
+        return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
+
+    def _progress(self) -> list[tuple[int, int]]:
+        return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
+
+    def _step(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int]) -> bool:
+        """Read these offsets, and commit what follows. Return whether a lane has advanced."""
+        spec, windows = self.spec, self.windows
+        windows.recover()
+        was_recovering, before = windows.is_recovering, self._progress()
+        rejected = self._add(ranges, targets)
+        windows.recover()
+        drained = self.drained = self._drained(ends)
+        if not was_recovering:
+            self._move_idle(drained, has_backlog=any(windows.lanes[key].next < end for key, end in targets.items()))
+        has_advanced = self._progress() != before
+        # The wall clock moves the frontiers of sessions all the time, which is not worth a commit in each step.
+        if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
+            self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
+        if was_recovering:
+            self.runner.report(waiting=windows.waiting)
+        if ranges and (held := windows.held_bytes) > spec.memory:
+            advice = "use shorter windows and a second pipeline on their results, set idle, or raise memory"
+            sentence = f"the open windows of pipeline {spec.name!r} take {held:,} bytes, and memory is {spec.memory:,}"
+            raise PipelineError(f"{sentence}: {advice}{self._writers()}")
+        return has_advanced
+
+    def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
+        """Read these offsets, and give each lane its rows and its watermarks. Return the rejected rows."""
+        lanes = self.windows.lanes
+        parts: dict[Key, tuple[pa.Table | None, int]] = {}
+        for name in self.spec.rows:
+            if own := {partition: offsets for (of, partition), offsets in ranges.items() if of == name}:
+                found = dict(by_partition(self.readers[name].read(own)))
+                parts |= {(name, partition): (found.get(partition), end) for partition, (_, end) in own.items()}
+        if self.spec.window is None:
+            for key, (rows, end) in parts.items():
+                self.merge.add(key, rows, end)
+            unfinished = [key for key, lane in lanes.items() if self.merge.position(key, lane.next) < targets[key]]
+            parts = {key: (rows, end) for key, rows, end in self.merge.release(unfinished)}
+        if not self.windows.is_recovering:
+            parts = {key: (None, lane.next) for key, lane in lanes.items()} | parts
+        rejected = []
+        for (name, partition), (rows, end) in parts.items():
+            reader, start = self.watermarks.get(name), lanes[name, partition].next
+            published = None if reader is None else reader.upstream.published(partition, start, end)
+            if (table := self.windows.add((name, partition), rows, end, published)) is not None:
+                rejected.append(rejections(name, self.spec.rows[name].topic, table))
+        for name, reader in self.watermarks.items():
+            reader.upstream.forget({partition: lane.next for (of, partition), lane in lanes.items() if of == name})
+        return rejected
+
+    def _drained(self, ends: dict[Key, int]) -> list[Key]:
+        """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
+        lanes = self.windows.lanes
+        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
+        watermarks: dict[Key, int] = {}
+        for name in {name for name, _ in candidates}:
+            found = self.readers[name].bounds(isolation_level="read_uncommitted")
+            watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
+        for key in candidates:
+            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
+                where = f"{self.spec.rows[key[0]].topic}-{key[1]}"
+                raise self.spec.needs_reset(f"it has read {where} up to offset {needed}, and that log ends at {end}")
+        return [key for key in candidates if watermarks[key] == lanes[key].next]
+
+    def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:
+        """Advance the clocks of lanes that have got nothing."""
+        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
+        fed = self.fed = fed_lanes(windows, upstreams)
+        windows.move(
+            (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
+        )
+        if self.idleness is not None:
+            # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
+            silent = [key for key in drained if self.until is not None and not windows.lanes[key].has_new_rows]
+            hurried = [] if self.spec.window is not None else drained if has_backlog else silent
+            self.idleness.observe(self.runner.now(), drained, fed, hurried)
+        for upstream in upstreams.values():
+            upstream.is_fresh &= has_backlog or self.until is not None
+
+    def _close(self, rejected: list[pa.Table], is_unsaved: bool, whereabouts: str) -> None:
+        """Commit each call that is due, or else only the rejected rows and the state."""
+        saved = self.windows.closed
+        for call in self.windows.calls():
+            self._commit(self._results(call, whereabouts), rejected)
+            rejected, is_unsaved, saved = [], False, self.windows.closed
+        if is_unsaved or saved != self.windows.closed:
+            self._commit([], rejected)
+
+    def _results(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+        empty = {name: self.readers[name].empty() for name in self.spec.rows}
+        written = [it for piece in self.memory.pieces(call, empty) for it in self._results_of_piece(piece, whereabouts)]
+        for topic, table in written:
+            note_key(self.key_forms, topic, table, self.spec.key_of(topic))
+            if (mark := self._open_output(topic)) is not None:
+                mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
+        return written
+
+    def _results_of_piece(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+        empty = {name: self.readers[name].empty() for name in self.spec.rows}
+        tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
+
+        def run(piece: Call, state: dict[str, pa.Table]) -> dict[str, pa.Table]:
+            return self.runner.query(piece, empty, tables | state)
+
+        def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
+            found = run(call, state)
+            # The results are not in the state yet.
+            self.trial.check_hidden(call, empty, self.memory, run)
+            return found
+
+        try:
+            if NO_TOPIC in (results := self.memory.call(call, empty, run_checked)):
+                raise self.spec.needs_output()
+        except BaseException as error:
+            if isinstance(error, mistakes()) and search_all(self.readers.values()):
+                return self._results_of_piece(call, whereabouts)
+            error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
+            raise QueryFailed(error) from None
+        self.trial.check(call, results, empty, run)
+        self.origin, self.has_tried_query = None, True
+        return [(topic, table) for topic, table in results.items() if table.num_rows]
+
+    def _try_query(self) -> None:
+        """Warn of a mistake in the SQL as soon as the inputs have columns, because a first window may take a day."""
+        query = self.runner.query
+        if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
+            return
+        if all(reader.has_columns for name, reader in self.readers.items() if name in self.spec.rows):
+            self.has_tried_query = True
+            try:
+                empty = {name: reader.empty() for name, reader in self.readers.items()}
+                tables = {name: empty[name] for name in self.tables}
+                tables |= {name: empty_table(state.schema) for name, state in self.spec.states.items()}
+                query(Call({name: [] for name in self.spec.rows}), empty, tables)
+            except errors.KafkaError:
+                raise
+            except Exception as error:  # a later record may have the column that is missing
+                if isinstance(error, mistakes()) and search_all(self.readers.values()):
+                    self.has_tried_query = False
+                    self._try_query()
+                    return
+                sentence = f"the query of pipeline {self.spec.name!r} cannot run on the columns that its inputs have"
+                warnings.warn(f"{sentence}, so its next call may fail: {error}", stacklevel=1)
+
+    def _table_ends(self, name: str) -> Ranges:
+        table = self.spec.tables[name]
+        if self.spec.may_write(table):
+            self.writer.create(table.topic)
+        if self.writer.has_written(table.topic):
+            self.writer.settle(table.topic)
+        return self.readers[name].bounds()
+
+    def _whereabouts(self, ranges: dict[Key, tuple[int, int]]) -> str:
+        read = [
+            f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
+            for (name, index), (start, end) in ranges.items()
+        ]
+        offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
+        return f"Pipeline {self.spec.name!r} has written nothing of this step{offsets}."
+
+    def _writers(self) -> str:
+        """Name the pipelines whose watermarks keep the windows open."""
+        readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
+        names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
+        return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
+
+    def _awaits_silent_lane(self, has_moved: bool) -> bool:
+        """Return whether windows wait only until a partition without new rows counts as idle."""
+        if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
+            return False
+        # A partition that has got rows during the run never becomes idle: they are for the next run.
+        silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
+        if awaited := [key for key in silent if key not in self.idleness.idle]:
+            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
+            self.runner.log_once("silent", f"waits {seconds:g} s (idle=) for rows of {where}, which keeps windows open")
+        return bool(awaited) or has_moved
+
+    def _quiet(self) -> int | None:
+        """Return the time that the wall clock has reached, if there are no rows to work on."""
+        if self.idleness is None or (wall := self.idleness.wall) is None or self.windows.waiting:
+            return None
+        return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
+
+    def _keep_publishing(self) -> None:
+        """Commit once for each `idle` while there are no rows, so that readers can close their last windows."""
+        if self.idleness is None or not any(self.marks.values()):
+            return
+        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idleness.patience)
+        is_new = self.idleness.wall != self.published_wall or self.idleness.wall == NEVER
+        if is_due and is_new and self._quiet() is not None:
+            self._commit([], [])
+
+    def _finish(self) -> None:
+        windows = self.windows
+        if self.until == "end":
+            before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
+            for key in windows.lanes:
+                windows.move([key], closing[key[0]])
+            self._close([], self._progress() != before, self._whereabouts({}))
+            self.runner.report(waits_for=None)
+        elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
+            self._commit([], [])
+        if waiting := windows.waiting:
+            sentence = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
+            LOG.log(
+                logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, sentence
+            )
+        self.writer.settle_all()
+
+    def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+        runner, windows = self.runner, self.windows
+        state: PipelineState = {
+            "run": runner.id,
+            "settings": self.spec.settings(),
+            "times": self.spec.times(),
+            "inputs": {name: reader.state() for name, reader in self.readers.items()},
+            "windows": windows.state(),
+            "ranks": self.merge.state(),
+            "origin": self.origin,
+            "checked": self.trial.state(),
+            "keys": self.key_forms,
+            "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
+        }
+        offsets: dict[tuple[str, int], int] = {}
+        for (name, partition), lane in windows.lanes.items():
+            key = (self.spec.rows[name].topic, partition)
+            read_to = max(lane.next, lane.checked)
+            offsets[key] = min(read_to, offsets.get(key, read_to))
+        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet()
+        for mark in marks.values():
+            mark.time, mark.quiet = windows.watermark, quiet
+        self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
+        runner.ownership.check_topic()
+        changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
+        self.writer.write_step(results, rejected, state, offsets, marks, changes)
+        if results:
+            runner.newest = newest_rows(results[-1][1])
+        status = runner.status
+        runner.report(
+            read=status.read + windows.read,
+            used=status.used + windows.used,
+            written=status.written + sum(table.num_rows for _, table in results),
+            rejected=status.rejected + sum(table.num_rows for table in rejected),
+            waiting=windows.waiting,
+            closed=None if windows.closed is None else windows.closed + self.spec.overlap,
+        )
+        windows.read = windows.used = 0
+        for table in rejected:
+            self._log_rejections(table)
+
+    def _log_rejections(self, rows: pa.Table) -> None:
+        """Log the first rejected row of each input and kind."""
+        kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), integer(0))
+        for kind in pc.unique(kinds).to_pylist():
+            at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
+            name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
+            sentence = f"rejects the record at offset {offset} of {topic}-{partition} ({reason})"
+            sentence += f": it and any more are in {self.spec.rejected_topic}"
+            if kind.startswith(LATE) and name in self.watermarks:
+                sentence += self.watermarks[name].upstream.cause_of_late_rows()
+            self.runner.log_once(f"{name} {kind}", sentence)

@@ -1,0 +1,105 @@
+"""Converts the values of a time column to milliseconds since 1970."""
+
+from __future__ import annotations
+
+import warnings
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arguments import convert
+from strandline._base.arrow import combined, integer, null
+
+# Times beyond the years 1 to 9999 are taken for none.
+_FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
+_NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+_PARSED = pa.timestamp("us", "UTC")
+# The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
+_MILLIS = {*range(9, 16), None}
+
+
+def is_text(kind: pa.DataType) -> bool:
+    """Return whether a type is text, in any layout."""
+    if pa.types.is_dictionary(kind):
+        return is_text(kind.value_type)
+    return kind in (pa.string(), pa.large_string(), pa.string_view())
+
+
+def cast(cells: Any, kind: pa.DataType) -> Any:
+    """Cast a column. Warn if it has integers that look like times in another unit than that of its new type."""
+    if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
+        for number in pc.min_max(cells).as_py().values():
+            if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
+                problem = f"numbers that look like times in {likely[0]} become {kind}"
+                warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
+    return cells.cast(kind)
+
+
+def as_dates(cells: Any) -> Any:
+    """Return a column of texts in ISO 8601 as dates or timestamps, as `parse_dates` does; `None` for any other."""
+    if not is_text(cells.type):
+        return None
+    texts = cells.cast(pa.large_string())
+    first = texts.drop_null()[:1]
+    stamps = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
+    for kind in [pa.date32(), *stamps] if len(first) else ():
+        # One text shows the form, because a cast that fails for all of them is slow.
+        with suppress(pa.ArrowInvalid):
+            first.cast(kind)
+            return texts.cast(kind)
+    return None
+
+
+def is_time(kind: pa.DataType) -> bool:
+    """Return whether `millis_of` takes a column of this type."""
+    kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)
+    return any(of(kind) for of in kinds)
+
+
+def parse_times(texts: Any, unit: str | None = None) -> Any:
+    """Parse ISO 8601, or numbers of a unit. A time without a zone is in UTC, and any other text is null."""
+    texts = combined(texts.cast(pa.large_string()))
+    if unit is not None:
+        is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
+        numbers = pc.if_else(is_number, texts, None).cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
+        micros = pc.floor(pc.multiply(numbers, pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))))
+        is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
+        parsed = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
+        return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
+    # Arrow casts the usual forms without making Python objects.
+    if pc.all(pc.ascii_is_decimal(texts)).as_py() and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS:
+        return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
+    for zone in ("UTC", None):
+        # One text shows the form, because a cast that fails for all of them is slow.
+        with suppress(pa.ArrowInvalid):
+            texts[:1].cast(pa.timestamp("us", zone))
+            return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
+    return pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
+
+
+def millis_of(times: Any, unit: str | None = None) -> Any:
+    """Return the milliseconds of timestamps, dates, texts or numbers of a unit, rounded down."""
+    if is_text(times.type):
+        times = parse_times(times, unit)
+    elif unit in ("us", "ns") and pa.types.is_integer(times.type):
+        times = times.cast(pa.int64(), safe=False).cast(pa.timestamp(unit))
+    elif unit not in (None, "ms") and not pa.types.is_temporal(times.type):
+        # The float of 0.123 s is a little less than that, so it is rounded to the microseconds that it can hold.
+        times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
+        times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
+    if pa.types.is_date(times.type):
+        times = times.cast(pa.timestamp("ms"))
+    if pa.types.is_timestamp(times.type):
+        if times.type.unit in ("us", "ns"):
+            times = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit="millisecond")
+        times = times.cast(pa.timestamp("ms"), safe=False).cast(pa.int64())
+    if times.type == pa.int64():
+        found = pc.min_max(times).as_py()
+        if found["min"] is None or (found["min"] >= _FIRST and found["max"] <= _LAST):
+            return times
+    times = pc.floor(times.cast(pa.float64(), safe=False))
+    is_valid = pc.and_(pc.greater_equal(times, integer(_FIRST)), pc.less_equal(times, integer(_LAST)))
+    return pc.if_else(is_valid, times, null(times.type)).cast(pa.int64())

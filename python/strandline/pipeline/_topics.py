@@ -1,0 +1,155 @@
+"""Tries at the start of a run whether its topics have the permissions and the configs that it will need."""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from strandline import errors
+from strandline._jobs import topics
+from strandline._jobs.log import last_record
+from strandline._jobs.origins import lineage_of
+from strandline._jobs.topics import configs_of, exists
+from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._watermarks import Mark, topic_of
+
+if TYPE_CHECKING:
+    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._writer import StepWriter
+
+LOG = logging.getLogger("strandline")
+# Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
+_WATERMARK_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
+# A crash may leave these configs in place, so they must not let retention delete the last value of a key.
+_WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "retention.bytes": "-1"}
+_POLICY_ATTEMPTS = 100
+
+
+def has_records(client: Any, topic: str) -> bool:
+    """Return whether a topic exists and its log is not empty."""
+    return exists(client, topic) and client.topic(topic).earliest_offsets() != client.topic(topic).latest_offsets()
+
+
+def retention_of(client: Any, topic: str) -> int | None:
+    """Return the milliseconds after which a topic deletes records, if it is known to do so."""
+    configs = configs_of(client, topic)
+    retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
+    return retention if retention >= 0 else None
+
+
+def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
+    """Refuse an input whose retention would delete the rows of open windows. A run until "end" leaves none open."""
+    for rows in spec.rows.values():
+        # This fails if the topic is missing.
+        _ = client.topic(rows.topic).partitions
+        needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
+        needed += 0 if spec.sessions is None else spec.sessions.longest or spec.sessions.gap
+        if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
+            sentence = f"retention.ms of topic {rows.topic} is {retention}, and a restart of pipeline"
+            advice = 'raise it, or use run(until="end") if the input is complete'
+            raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: {advice}")
+
+
+def check_tables(spec: Spec, client: Any) -> None:
+    """Warn of a table that retention empties: the own output at once, any other when it has lost records."""
+    for name, table in spec.tables.items():
+        if (retention := retention_of(client, table.topic)) is None:
+            continue
+        if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
+            sentence = (
+                f"retention.ms of topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
+            )
+            warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
+
+
+def clear(writer: StepWriter, topic: str) -> None:
+    """Delete the records of a topic, if it exists. Kafka refuses that while its policy is only `compact`."""
+    if not exists(writer.client, topic):
+        return
+    admin, is_compacted = writer.client.admin(), configs_of(writer.client, topic).get("cleanup.policy") == "compact"
+    ends = {(topic, partition): -1 for partition in topics.ends(writer.client.topic(topic))}
+    if not is_compacted:
+        admin.delete_records(ends)
+        return
+    entries = [it for it in writer.client.topic(topic).configs().values() if it.name in _WHILE_CLEARING]
+    earlier = {it.name: it.value for it in entries if it.source == "DYNAMIC_TOPIC_CONFIG"}
+    admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
+    try:
+        # The leaders learn of the new policy a moment later.
+        for _ in range(_POLICY_ATTEMPTS):
+            with suppress(errors.PolicyViolationError):
+                admin.delete_records(ends)
+                return
+            writer.pause(0.1)
+        admin.delete_records(ends)
+    finally:
+        admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
+
+
+def warn_of_rows_counted_twice(spec: Spec, client: Any, outputs: set[str], *, is_cleared: bool) -> None:
+    """Warn after a reset of each pipeline that may get the rows of an output from both runs."""
+    for name, table in spec.tables.items():
+        if table.topic in outputs and not is_cleared and has_records(client, table.topic):
+            sentence = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
+            advice = "reset(clear=True) deletes them, and a strandline.state is emptied by each reset"
+            warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=3)
+    for state_topic in (it for it in client.topics() if it.endswith("-state") and it != spec.state_topic):
+        # The topic may not be a pipeline's, or this client may not read it.
+        with suppress(errors.KafkaError, TypeError, ValueError):
+            reader = state_topic.removesuffix("-state")
+            read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
+            state = (last_record(client.topic(state_topic)) if read else None) or {}
+            if "inputs" in state or ("outputs" in state and not is_cleared):
+                sentence = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
+                advice = "call reset(clear=True) on both, the reader first"
+                warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
+
+
+def _problem_of_writing(writer: StepWriter, topic: str, **options: Any) -> str | None:
+    """Create a topic unless it exists. Return why the pipeline could not write to it."""
+    try:
+        writer.create(topic, **options)
+    except errors.KafkaError as error:
+        if error.retriable or isinstance(error, errors.ClosedError):
+            raise
+        return f"cannot use topic {topic} ({error})"
+    return f"lacks the permission WRITE on topic {topic}" if writer.client.topic(topic)._denies_writing() else None
+
+
+def try_rejected(writer: StepWriter) -> None:
+    """Warn if the first rejected row would stop the pipeline."""
+    if (problem := _problem_of_writing(writer, writer.spec.rejected_topic)) is not None:
+        warnings.warn(f"pipeline {writer.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
+
+
+def open_output(writer: StepWriter, topic: str, saved: Mark | None) -> Mark | None:
+    """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
+    spec, client, marks = writer.spec, writer.client, topic_of(topic)
+    writer.create(topic)
+    problem = _problem_of_writing(writer, topic)
+    if problem is None and not spec.keys_of(topic) and "compact" in configs_of(client, topic).get("cleanup.policy", ""):
+        problem = f"has no key= for topic {topic}, which is compacted"
+    if problem is not None:
+        warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
+    problem = _problem_of_writing(writer, marks, partitions=1, config=_WATERMARK_CONFIGS)
+    if problem is None and configs_of(client, marks).get("cleanup.policy", "compact") != "compact":
+        problem = f"needs cleanup.policy=compact for topic {marks}"
+    if problem is not None:
+        LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
+        return None
+    scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
+    began = writer.once_known(lambda: client.topic(marks).latest_offsets()[0])
+    lineage = lineage_of(client, scan)
+    # After a failover, the offsets of the saved mark may have other records.
+    if (
+        saved is not None
+        and lineage.continues(saved.id)
+        and not lineage.has_failed_over(saved.id)
+        and saved.began < began
+    ):
+        return replace(saved, id=lineage.saved_id)
+    ends = [end for _, (_, end) in sorted(scan.ranges.items())]
+    return Mark(lineage.saved_id, began, ends, ends)

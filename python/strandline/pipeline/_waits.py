@@ -1,0 +1,47 @@
+"""Says what keeps the windows of a pipeline open, and which option ends the wait. It has no I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from strandline.pipeline._idle import Fed
+    from strandline.pipeline._lanes import Key
+    from strandline.pipeline._watermarks import Upstream
+    from strandline.pipeline._windows import Windows
+
+
+class Wait(NamedTuple):
+    """What a pipeline waits for."""
+
+    # The words after "waits for".
+    reason: str
+    # Whether the rows that have arrived would close windows without it.
+    is_obstacle: bool
+
+
+def wait_of(
+    windows: Windows,
+    fed: Mapping[Key, Fed],
+    upstreams: Mapping[str, Upstream],
+    read: Collection[Key],
+    drained: Collection[Key],
+) -> Wait | None:
+    """Return the wait of the slowest lane. Lanes that are `read` have no committed records left, `drained` none."""
+    spec, limits = windows.spec, {key: windows.limit(key[0], lane.latest) for key, lane in windows.lanes.items()}
+    if not windows.waiting or (key := min(limits, key=lambda it: (limits[it], it))) not in read:
+        return None
+    topic = spec.rows[key[0]].topic
+    if key in fed and (fed[key].has_time or not fed[key].is_quiet):
+        names = ", ".join(sorted(map(repr, upstreams[key[0]].writers)))
+        remedy = 'it must run, with an idle= or until="end" for its last windows, or be reset()'
+        return Wait(f"pipeline {names}, which writes {topic}: {remedy}", not fed[key].is_quiet)
+    if key not in drained:
+        return Wait(f"an open transaction in {topic}-{key[1]}: its producer's transaction_timeout_ms ends it", True)
+    is_behind = max(limits.values()) > limits[key]
+    remedy = 'set idle=, or use run(until="end")'
+    if spec.idle is not None:
+        remedy = f"idle= ends the wait after {spec.idle / 1000:g} s without rows"
+    return Wait(f"{'' if is_behind else 'later '}rows of {topic}-{key[1]}: {remedy}", is_behind)

@@ -1,0 +1,362 @@
+"""Decides which rows go into which call of a pipeline's query: a state machine without I/O.
+
+It gets each partition's rows in the order of their offsets, and the moves of their clocks. A window closes when the
+frontier of every lane has passed it. Without a window, a call has the rows that were added since the last one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import integer
+from strandline.pipeline._fields import concat
+from strandline.pipeline._lanes import (
+    CLOCK,
+    END,
+    ENDLESS,
+    ERROR,
+    LATE,
+    NEVER,
+    NO_TIME,
+    OFFSET,
+    REASON,
+    STAMP,
+    START,
+    TEXT,
+    TIME,
+    TOO_EARLY,
+    Lane,
+    between,
+    floor,
+    is_within,
+    plausible,
+)
+from strandline.pipeline._merge import RANK, merged
+from strandline.pipeline._specs import PipelineError
+from strandline.scan._arrays import row_numbers
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+    from strandline.pipeline._grid import Grid
+    from strandline.pipeline._lanes import Key, Published
+    from strandline.pipeline._specs import Spec
+
+# The most windows in a call of a query that also gets the empty ones.
+MAX_WINDOWS = 100_000
+# About the most rows in a call with several overlapping windows.
+MAX_COPIES = 1_000_000
+
+
+@dataclass(frozen=True)
+class Start:
+    """The part of a pipeline's start that its first offsets cannot express, because those records may not exist yet."""
+
+    # The start of the first window.
+    begin: int = NEVER
+    # Records with an older timestamp are skipped.
+    since: int = NEVER
+    # The first offsets that were beyond the end of the log, by topic and partition.
+    ahead: dict[str, dict[str, int]] = field(default_factory=dict)
+
+    def without_earlier(self, topic: str, partition: int, rows: pa.Table) -> pa.Table:
+        """Return the rows of a partition that are not before this start."""
+        if self.since > NEVER:
+            rows = rows.filter(pc.greater_equal(rows[STAMP], integer(self.since)))
+        if (first := self.ahead.get(topic, {}).get(str(partition))) is not None:
+            rows = rows.filter(pc.greater_equal(rows[OFFSET], integer(first)))
+        return rows
+
+
+@dataclass
+class Call:
+    """The arguments of one call of the query: the rows by input, and the windows from `start` to `end`.
+
+    Overlapping windows count by their starts, and sessions by their ends.
+    Without a window, `start` and `end` are the least and the greatest time of the rows.
+    """
+
+    rows: dict[str, list[pa.Table]]
+    start: int = 0
+    end: int = 0
+
+    @property
+    def count(self) -> int:
+        """The number of its rows, with margins."""
+        return sum(table.num_rows for tables in self.rows.values() for table in tables)
+
+    def part(self, spec: Spec, start: int, end: int) -> Call:
+        """Return the call for the windows from `start` to `end`."""
+        rows = {}
+        for name, tables in self.rows.items():
+            if spec.grid is None or spec.sessions is not None:
+                timed = (moments(spec, self, table) for table in tables)
+                parts = (it.filter(is_within(at, start, end)) for it, at in timed)
+            else:
+                parts = (between(it, start - spec.rows[name].before, end + spec.after(name)) for it in tables)
+            rows[name] = [part for part in parts if part.num_rows]
+        return Call(rows, start, end)
+
+    def in_windows(self) -> int:
+        """Return the number of its rows without margins."""
+        tables = (table.select([TIME]) for tables in self.rows.values() for table in tables)
+        return sum(between(table, self.start, self.end).num_rows for table in tables)
+
+
+def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+    """Return rows, each as often as it is in a window of the call, and the starts of those windows."""
+    if spec.grid is None or spec.sessions is not None:
+        return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
+    if not spec.overlap:
+        return rows, floor(rows[TIME], spec.grid)
+    times, every = rows[TIME].combine_chunks(), spec.grid.size
+    firsts = pc.max_element_wise(floor(pc.subtract(times, spec.overlap), spec.grid), call.start)
+    ends = pc.min_element_wise(pc.add(floor(times, spec.grid), every), call.end)
+    counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
+    offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
+    copies = row_numbers(offsets[-1].as_py())
+    row = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
+    return rows.take(row), pc.add(firsts.take(row), pc.multiply(pc.subtract(copies, offsets.take(row)), every))
+
+
+def moments(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+    """Return the rows of a call, and for each the time that decides which call has it."""
+    if spec.grid is None:
+        return rows, rows[RANK]
+    return in_their_windows(spec, call, rows) if spec.sessions is None else (rows, pc.subtract(rows[END], 1))
+
+
+class Windows:
+    """The lanes of a pipeline. `closed` is the start of its first open window."""
+
+    def __init__(self, spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> None:
+        """Create it, or restore it from `state()`. With `wants_empty`, windows without rows get calls too."""
+        self.spec = spec
+        self.wants_empty = wants_empty
+        self.closed: int | None = state["closed"] if state else None
+        self.start = Start(**{it: state[it] for it in ("begin", "since", "ahead") if state and it in state})
+        self.lanes: dict[Key, Lane] = {
+            (name, int(partition)): Lane.restored(lane)
+            for name, lanes in (state["lanes"] if state else {}).items()
+            for partition, lane in lanes.items()
+        }
+        # How many new rows it has got, and how many rows have gone into calls other than as margins.
+        self.read = self.used = 0
+
+    def state(self) -> dict[str, Any]:
+        """Return the state as plain values."""
+        lanes: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
+        for (name, partition), lane in self.lanes.items():
+            lanes[name][str(partition)] = lane.state(self._first_open)
+        return {"closed": self.closed, **asdict(self.start), "lanes": lanes}
+
+    def open(self, name: str, partition: int, offset: int) -> None:
+        """Add a partition. Its rows of closed windows are late."""
+        moves = [] if self.closed is None else [(offset, self.closed + self.spec.overlap + self.spec.lateness)]
+        self.lanes[name, partition] = Lane(next=offset, moves=moves)
+
+    @property
+    def _first_open(self) -> int:
+        return self.start.begin if self.closed is None else self.closed
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether rows from before a restart are still missing."""
+        return any(lane.next < lane.checked for lane in self.lanes.values())
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of the rows of open windows and margins."""
+        return sum(table.get_total_buffer_size() for lane in self.lanes.values() for table in lane.held)
+
+    @property
+    def waiting(self) -> int:
+        """The number of rows in open windows."""
+        return sum(
+            between(table.select([TIME]), self._first_open).num_rows if self.spec.rows[name].before else table.num_rows
+            for (name, _), lane in self.lanes.items()
+            for table in lane.held
+            if self.spec.grid is not None
+        )
+
+    @property
+    def watermark(self) -> int:
+        """The time up to which all rows have gone into calls."""
+        if self.spec.grid is None:
+            return min((lane.latest for lane in self.lanes.values()), default=NEVER)
+        return NEVER if self.closed is None else self.closed
+
+    def frontier(self, clock: int) -> int:
+        """Return the time before which rows are late at this clock."""
+        grid = self.spec.grid
+        return clock if grid is None or clock == NEVER else grid.floor(clock - self.spec.lateness)
+
+    def limit(self, name: str, clock: int) -> int:
+        """Return the end of the last window that a lane of an input lets close at this clock."""
+        if (grid := self.spec.grid) is None or clock == NEVER:
+            return clock
+        return grid.floor(self.frontier(clock) - self.spec.after(name))
+
+    def closing_clock(self, name: str) -> int:
+        """Return the least clock at which a lane of an input lets all windows with rows close."""
+        if (grid := self.spec.grid) is None:
+            return max(lane.latest for lane in self.lanes.values())
+        return grid.ceil(self.span(grid)[1] + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
+
+    def slowest(self, without: Collection[Key] = ()) -> list[Key]:
+        """Return the lanes that keep the next window open. Idle lanes follow the others, so they are left out."""
+        limits = {key: self.limit(key[0], lane.latest) for key, lane in self.lanes.items() if key not in without}
+        least = min(limits.values(), default=NEVER)
+        slowest = [key for key, limit in limits.items() if limit == least]
+        for key in slowest:
+            self.lanes[key].lead = 0
+        return slowest
+
+    def add(self, key: Key, rows: pa.Table | None, end: int, published: Published | None = None) -> pa.Table | None:
+        """Take a lane's rows before the offset `end`. Return those that are rejected for the first time."""
+        lane, marks = self.lanes[key], list[tuple[int, int]]()
+        last = rows[OFFSET][-1].as_py() if rows is not None and rows.num_rows else -1
+        if rows is not None:
+            rows = self.start.without_earlier(self.spec.rows[key[0]].topic, key[1], rows)
+        # The rows from before a restart have their span and their watermarks already.
+        if not self.is_recovering:
+            lane.follow(published, last)
+            for offset, clock in published.moves if published is not None else ():
+                if self.frontier(clock) > self.frontier(marks[-1][1] if marks else lane.latest):
+                    marks.append((offset, clock))
+            self.read += 0 if rows is None else rows.num_rows
+        lane.next, lane.last = end, max(lane.last, last)
+        if rows is None or not rows.num_rows or self.spec.grid is None:
+            for offset, clock in marks[-1:]:
+                lane.moves = [*(move for move in lane.moves if move[0] < offset), (offset, clock)]
+        if rows is None or not rows.num_rows:
+            return None
+        lane.lead += rows.num_rows
+        accepted = rows
+        if self.spec.grid is None:
+            reasons = rows[ERROR]
+            times = lane.own(rows, plausible(rows)).fill_null(integer(NEVER))
+            lane.clock = max(lane.clock, pc.max(times).as_py())
+        else:
+            rows = rows.combine_chunks()
+            reasons, clocks = lane.check(rows, self.spec.grid, self.spec.lateness, marks)
+            accepted = rows.drop_columns([it for it in rows.column_names if it.startswith(TEXT)])
+            accepted = accepted.append_column(CLOCK, clocks)
+        has_rejected = reasons.null_count < len(reasons)
+        self._hold(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
+        return self._reported(key, rows.append_column(REASON, reasons)) if has_rejected else None
+
+    def _hold(self, key: Key, rows: pa.Table) -> None:
+        held = self.lanes[key].held
+        if (begin := self.start.begin) > NEVER:
+            rows = between(rows, begin - self.spec.rows[key[0]].before)
+        if rows.num_rows:
+            held.append(rows)
+        # Many small tables are slow to slice.
+        if len(held) > 1 and held[-2].num_rows < 4096:
+            held[-2:] = [concat(held[-2:]).combine_chunks()]
+
+    def _reported(self, key: Key, rows: pa.Table) -> pa.Table | None:
+        """Return the rejected rows that neither an earlier run nor another input of the same records reports."""
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.lanes[key].checked))
+        rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
+        if (first := self.spec.first_like(key[0])) != key[0]:
+            rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
+            if self.spec.rows[first].options.get("columns") == self.spec.rows[key[0]].options.get("columns"):
+                rows = rows.filter(rows[ERROR].is_null())
+        return rows if rows.num_rows else None
+
+    def move(self, keys: Iterable[Key], clock: int) -> None:
+        """Advance the clocks of lanes, if that moves their frontiers."""
+        for lane in map(self.lanes.__getitem__, keys):
+            if self.frontier(clock) > self.frontier(lane.latest):
+                lane.move(clock)
+
+    def calls(self) -> Iterator[Call]:
+        """Close what can be closed, and yield the calls for it."""
+        if self.is_recovering:
+            return
+        if (grid := self.spec.grid) is None:
+            if (call := self.whole()).count:
+                for lane in self.lanes.values():
+                    lane.held = []
+                self.used += call.count
+                yield call
+            return
+        end = min((self.limit(name, lane.latest) for (name, _), lane in self.lanes.items()), default=NEVER)
+        start = self.closed if self.closed is not None else self.span(grid)[0]
+        while start < end:
+            stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
+            stop = min(stop, self._affordable(grid, start))
+            call = self._held().part(self.spec, start, stop)
+            self.closed = start = stop
+            self._forget(stop)
+            self.used += (count := call.in_windows())
+            if count or self.wants_empty or (self.spec.overlap and call.count):
+                yield call
+
+    def _affordable(self, grid: Grid, start: int) -> int:
+        """Return where a call must end, so that the copies of rows for overlapping windows fit into memory."""
+        most = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
+        if not self.spec.overlap or self.waiting <= most:
+            return ENDLESS
+        times = pa.concat_arrays([it for lane in self.lanes.values() for rows in lane.held for it in rows[TIME].chunks])
+        # The windows before this one have at most `most` rows, and one window has no copies.
+        fitting = grid.floor(times.sort()[most].as_py() - self.spec.overlap)
+        return max(fitting, start + grid.size * max(1, MAX_COPIES // len(times)))
+
+    def whole(self) -> Call:
+        """Return one call with all held rows, also those of open windows."""
+        held = self._held()
+        if (grid := self.spec.grid) is None:
+            names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
+            rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
+            return Call(rows, *self._times())
+        first, last = self.span(grid)
+        return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})
+
+    def recover(self) -> None:
+        """End a restart once its rows are read again. Stop if the open windows have other rows than before."""
+        restored = {key: lane for key, lane in self.lanes.items() if lane.saved is not None}
+        if not restored or self.is_recovering:
+            return
+        if self.closed is not None:
+            self._forget(self.closed)
+        for (name, partition), lane in restored.items():
+            found, expected = sum(table.num_rows for table in lane.held), (lane.saved or {})["held"]
+            if expected not in (None, found):
+                raise self.spec.needs_reset(
+                    f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, and have "
+                    f"{found} after compaction or with this schema (the earlier schema still works)"
+                )
+            lane.recovered()
+
+    def span(self, grid: Grid) -> tuple[int, int]:
+        """Return the start of the first window with a held row, and the end of the last one."""
+        first, last = self._times()
+        first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
+        if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
+            sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows from the time {first} on"
+            raise PipelineError(f"{sentence}, too many for a query on the empty ones: start after the oldest rows")
+        return first, last
+
+    def _times(self) -> tuple[int, int]:
+        """Return the least and the greatest time of the held rows."""
+        found = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
+        found = [it for it in found if it["min"] is not None]
+        return min((it["min"] for it in found), default=ENDLESS), max((it["max"] for it in found), default=NEVER)
+
+    def _held(self) -> Call:
+        rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
+        for (name, _), lane in sorted(self.lanes.items()):
+            rows[name] += lane.held
+        return Call(rows)
+
+    def _forget(self, closed: int) -> None:
+        for (name, _), lane in self.lanes.items():
+            kept = (between(table, closed - self.spec.rows[name].before) for table in lane.held)
+            lane.held = [table for table in kept if table.num_rows]

@@ -1,0 +1,176 @@
+"""Writes the results of a step, its rejected rows, its watermarks and the pipeline's state in one transaction."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._base.arrow import FALSE, integers, text
+from strandline._jobs import topics
+from strandline._jobs.log import State, StateFormat, StateLog
+from strandline.pipeline._lanes import OFFSET, PARTITION, REASON, TEXT, visible
+from strandline.pipeline._outputs import for_schema, warn_of_float_keys
+from strandline.pipeline._watermarks import retirement, topic_of
+from strandline.scan import _cleared as cleared
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._watermarks import Mark
+
+_T = TypeVar("_T")
+
+# The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
+LARGE = 128 << 10
+
+
+class PipelineState(State, total=False):
+    """The state of a pipeline. Each part is the result of the method `state` of the object that it restores."""
+
+    settings: dict[str, Any]
+    times: dict[str, str]
+    inputs: dict[str, dict[str, Any]]
+    windows: dict[str, Any]
+    ranks: dict[str, dict[str, int]]
+    # The start, until the first call of the query.
+    origin: dict[str, Any] | None
+    checked: Any
+    keys: dict[str, str]
+    changelogs: dict[str, dict[str, Any]]
+    outputs: dict[str, dict[str, Any]]
+    # Only a reset writes these: the next start, as a time or as offsets, and the topics that the pipeline has written.
+    start: int
+    starts: dict[str, dict[str, int]]
+    ahead: dict[str, dict[str, int]]
+    written: list[str]
+
+
+FORMAT = StateFormat[PipelineState](1)
+
+
+def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
+    """Return the records for the rejected rows of an input."""
+    row = visible(rows)
+    for at, column in enumerate(row.column_names):
+        if TEXT + column in rows.column_names:
+            row = row.set_column(at, column, rows[TEXT + column])
+    row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
+    columns = {"input": pa.repeat(text(name), rows.num_rows), "topic": pa.repeat(text(topic), rows.num_rows)}
+    columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
+    if row.num_columns:
+        is_large = integers(_large(row)).cast(pa.bool_())
+        parts = [column.combine_chunks() for column in row.columns]
+        columns["row"] = pa.StructArray.from_arrays(parts, row.column_names, mask=is_large)
+    return pa.table(columns)
+
+
+def _large(rows: pa.Table) -> list[bool]:
+    """Return for each row whether a record may be too small for its JSON."""
+    if rows.num_rows <= 1 or rows.nbytes <= LARGE:
+        return [rows.nbytes > LARGE] * rows.num_rows
+    return _large(rows[: rows.num_rows // 2]) + _large(rows[rows.num_rows // 2 :])
+
+
+class StepWriter(StateLog[PipelineState]):
+    """The log of a pipeline."""
+
+    def __init__(self, spec: Spec, client: Any, pause: Callable[[float], object] = time.sleep) -> None:
+        """Fence earlier processes. `pause` waits, and may raise to end a wait."""
+        self.spec = spec
+        # The outputs whose readers must learn from the next commit that they need not wait for this pipeline.
+        self._retired: list[str] = []
+        # The outputs whose records were deleted since the last commit.
+        self._cleared: list[str] = []
+        super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
+
+    def once_known(self, ask: Callable[[], _T]) -> _T:
+        """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
+        return topics.once_known(ask, self.pause)
+
+    def create(self, topic: str, **options: Any) -> None:
+        """Create a topic unless it exists."""
+        if any(table.topic == topic for table in self.spec.tables.values()):
+            # A table keeps each key for ever, and compaction needs records with keys.
+            options["config"] = {"cleanup.policy": "compact"} if self.spec.keys_of(topic) else {"retention.ms": -1}
+        super().create(topic, **options)
+
+    def retire(self, output: str) -> None:
+        """Publish with the next commit that the pipeline has stopped writing a topic, if it still may."""
+        if self._may_publish(output):
+            self._retired.append(output)
+
+    def note_cleared(self, output: str) -> None:
+        """Publish with the next commit that the records of a topic were deleted on purpose, if it may."""
+        if topics.exists(self.client, output) and self._may_publish(output):
+            self._cleared.append(output)
+
+    def _may_publish(self, output: str) -> bool:
+        with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
+            marks = self.client.topic(topic_of(output))
+            return marks.num_partitions > 0 and not marks._denies_writing()
+        return False
+
+    def has_offsets(self) -> bool:
+        """Return whether the pipeline's group has committed offsets."""
+        with suppress(errors.KafkaError):
+            return bool(self.client.admin().list_offsets(self.spec.name))
+        return False
+
+    def write_step(
+        self,
+        results: list[tuple[str, pa.Table]],
+        rejected: list[pa.Table],
+        state: PipelineState,
+        offsets: Mapping[tuple[str, int], int],
+        marks: Mapping[str, Mark],
+        changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
+    ) -> None:
+        """Write one step. The marks of the outputs get the offsets of its results, and become part of the state."""
+        for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
+            self.create(topic)
+        for topic, table, options in changes:
+            self.send(topic, table, **options)
+        for topic, table in results:
+            self._send_result(topic, table)
+            if topic in marks:
+                marks[topic].wrote(self.written_ends(topic))
+        for table in rejected:
+            self.send(self.spec.rejected_topic, table)
+        records = dict.fromkeys(self._retired, retirement(self.spec.name))
+        records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
+        for topic, (key, value) in records.items():
+            self.send_text(topic_of(topic), key, value)
+        for topic in self._cleared:
+            self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
+        outputs = {topic: asdict(mark) for topic, mark in marks.items()}
+        self.commit({**state, "outputs": outputs}, offsets)
+        self._retired = []
+        self._cleared = []
+
+    def _send_result(self, topic: str, table: pa.Table) -> None:
+        spec = self.spec
+        marker = spec.tombstones_of(topic)
+        if marker not in table.column_names:
+            marker = None
+        keys = spec.keys_of(topic)
+        if marker is not None and pc.all(table[marker].fill_null(FALSE)).as_py():
+            # A result that only deletes may have only keys, which must not become the topic's schema.
+            self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
+            return
+        warn_of_float_keys(table, keys)
+        self.send(
+            topic,
+            for_schema(table, spec.inferred_format(topic)),
+            key=spec.key_of(topic),
+            value=spec.value_of(topic, table.column_names),
+            value_format=spec.value_format,
+            schema=spec.schema_of(topic),
+            tombstones=marker,
+        )

@@ -1,0 +1,208 @@
+"""PostgreSQL into topics, and topics into PostgreSQL, exactly once: the results of `Client.capture` and `Client.sink`.
+
+>>> import strandline as sl
+>>> with sl.Cluster() as cluster:
+...     cluster.capture("shop", "postgresql://app@db.example/shop", tables=["orders"])
+...     cluster.sink("sums", "revenue", "postgresql://bi@dwh.example/bi", table="revenue")
+<Capture 'shop': orders>
+<Sink 'sums': revenue to table revenue>
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Literal
+
+from strandline._base.arguments import convert
+from strandline._base.optional import needs
+from strandline._jobs.job import BaseJob
+from strandline._jobs.status import PipelineStatus
+from strandline.postgres._specs import CaptureSpec, SinkSpec
+from strandline.scan._formats import canonical
+
+if TYPE_CHECKING:
+    from strandline._strandline import Client, Cluster
+    from strandline.postgres._capture import CaptureRunner
+    from strandline.postgres._sink import SinkRunner
+    from strandline.typing import CapturedTables, KeyReading, Position, TopicName
+
+__all__ = ["Capture", "Sink"]
+
+
+def _check_libraries(what: str) -> None:
+    try:
+        needs("psycopg", what)
+        needs("pyarrow", what)
+    except ImportError as error:
+        raise ImportError(f'{what} needs psycopg and pyarrow: pip install "strandline[postgres]"') from error
+
+
+def _listed(names: str | Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+class Capture(BaseJob[PipelineStatus]):
+    """The rows and changes of PostgreSQL tables, written to topics exactly once as Debezium's events.
+
+    It is created by `Cluster.capture` and `Client.capture`, which take the arguments after `client`. Its slot keeps WAL
+    on the server's disk while it does not run, so retire it with `reset`.
+
+    Parameters
+    ----------
+    client : Cluster or Client
+    name : str
+        The name of its slot, its publication and its transactional id, of `a-z`, `0-9` and `_`. Its topics are
+        `NAME.SCHEMA.TABLE`, and its state is in the topic `NAME-state`.
+    url : str
+        The database, as libpq takes it. The role has REPLICATION, owns the tables, and may create in the database.
+    tables : list of str, or dict of str to list of str
+        Each is `table` or `schema.table`, with a primary key and `REPLICA IDENTITY FULL`. A dict chooses columns.
+    publication : str, optional
+        A publication that exists, and has all changes of the tables. The capture never alters or drops it, and its
+        role needs only REPLICATION and SELECT. By default the capture creates the publication `NAME`.
+    """
+
+    _kind = "capture"
+
+    def __init__(
+        self, client: Cluster | Client, name: str, url: str, *, tables: CapturedTables, publication: str | None = None
+    ) -> None:
+        """Check the arguments; sends no request."""
+        _check_libraries("a capture")
+        given = tables if isinstance(tables, Mapping) else dict.fromkeys(_listed(tables))
+        columns = {table: None if it is None else _listed(it) for table, it in given.items()}
+        self._spec = CaptureSpec(name, url, columns, publication)
+        self._given_client = client
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._spec.name
+
+    @property
+    def _client(self) -> Cluster | Client:
+        return self._given_client
+
+    def _new_runner(self, until: str | None) -> CaptureRunner:
+        from strandline.postgres._capture import CaptureRunner
+
+        return CaptureRunner(self._spec, self._client, until)
+
+    def _writes(self, topic: str) -> bool:
+        return topic.startswith(f"{self.name}.")
+
+    def reset(self) -> None:
+        """Stop it wherever it runs, drop its slot and the publication that it has created, and forget its state.
+
+        Its topics stay. The next run reads the tables again, and writes what differs from the topics.
+        """
+        self._stop_earlier()
+        self._new_runner(None).reset()
+
+    def __repr__(self) -> str:
+        """Show the name and the tables."""
+        return f"<Capture {self.name!r}: {', '.join(self._spec.tables)}>"
+
+
+class Sink(BaseJob[PipelineStatus]):
+    """The records of a topic, written to a PostgreSQL table exactly once.
+
+    It is created by `Cluster.sink` and `Client.sink`, which take the arguments after `client`. The table is the
+    schema: each column gets the text of the field with its name, and the server parses that text.
+
+    Parameters
+    ----------
+    client : Cluster or Client
+    name : str
+        Its row in the table `strandline_state`, and the group that shows its lag.
+    topic : str or Topic
+    url : str
+        The database, as libpq takes it.
+    table : str
+        `table` or `schema.table`. It must exist.
+    key : str or list of str, optional
+        The columns of a unique index. With them a record is an upsert, and a tombstone or Debezium's `d` is a delete.
+        Without them each record is a new row.
+    columns : list of str, or dict of str to str, optional
+        The columns to write, as in `Topic.scan`: ``{"user_id": "userId", "at": "timestamp"}``. Other fields are
+        ignored, and other columns get their defaults. By default a field without a column stops the sink.
+    key_format : str, default "auto"
+        The format of the records' keys, as in `Topic.scan`. "auto" is "schema" if they have one, and otherwise "text".
+    value_format : {"auto", "json", "schema", "debezium"}, default "auto"
+        "auto" is "schema" for Avro and Protobuf, and otherwise "json".
+    errors : {"raise", "reject"}, default "raise"
+        Whether a record that does not fit stops the sink, or goes to the table `strandline_rejected`.
+    start : position, default "earliest"
+        Where a sink without a state begins, as in `Topic.scan`.
+    batch_rows : int, default 250000
+        The most offsets in one transaction.
+    """
+
+    _kind = "sink"
+
+    def __init__(
+        self,
+        client: Cluster | Client,
+        name: str,
+        topic: TopicName,
+        url: str,
+        *,
+        table: str = "",
+        key: str | Sequence[str] | None = None,
+        columns: Sequence[str] | Mapping[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "auto",
+        errors: Literal["raise", "reject"] = "raise",
+        start: Position = "earliest",
+        batch_rows: int = 250_000,
+    ) -> None:
+        """Check the arguments; sends no request."""
+        if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
+            advice = f"export({name!r}, topic, {str(url)!r}) writes Parquet files or a Delta table there"
+            raise ValueError(f"sink {name!r}: {url} is no database: {advice}")
+        if not table:
+            raise TypeError(f"sink {name!r} needs table=, the table of the database that it writes")
+        _check_libraries("a sink")
+        if columns is not None and not isinstance(columns, Mapping):
+            columns = {column: column for column in _listed(columns)}
+        self._spec = SinkSpec(
+            name=name,
+            topic=convert.topic("topic", topic),
+            url=url,
+            table=table,
+            key=[] if key is None else _listed(key),
+            columns=None if columns is None else dict(columns),
+            key_format=canonical(key_format),
+            value_format=canonical(value_format),
+            errors=errors,
+            start=start,
+            batch_rows=int(batch_rows),
+        )
+        self._given_client = client
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._spec.name
+
+    @property
+    def _client(self) -> Cluster | Client:
+        return self._given_client
+
+    def _new_runner(self, until: str | None) -> SinkRunner:
+        from strandline.postgres._sink import SinkRunner
+
+        return SinkRunner(self._spec, self._client, until)
+
+    def _reads(self) -> set[str]:
+        return {self._spec.topic}
+
+    def reset(self) -> None:
+        """Stop it wherever it runs, and delete its state. The rows stay, so without `key` the next run doubles them."""
+        self._stop_earlier()
+        self._new_runner(None).reset()
+
+    def __repr__(self) -> str:
+        """Show the name, the topic and the table."""
+        return f"<Sink {self.name!r}: {self._spec.topic} to table {self._spec.table}>"

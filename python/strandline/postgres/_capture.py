@@ -1,0 +1,173 @@
+"""A run of a capture: its checks, its attempts and its reset."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs.log import Ownership, longest_transaction
+from strandline._jobs.topics import exists
+from strandline._sql.capture_state import FORMAT, CaptureState
+from strandline.errors import JobError, PipelineError
+from strandline.postgres import _catalog as catalog, _source as source
+from strandline.postgres._database import MEASURE, DatabaseRunner, end_other_backends, one, quoted
+from strandline.postgres._session import Session
+from strandline.postgres._steps import Steps
+
+if TYPE_CHECKING:
+    import threading
+
+    from strandline._jobs.status import PipelineStatus
+    from strandline.postgres._database import Connection
+    from strandline.postgres._specs import CaptureSpec
+
+# A step is too small for the producer to let its batches grow. It splits a batch that a broker finds too large.
+_BATCH_BYTES = 256 << 10
+_BLOCKER = """
+SELECT (pg_blocking_pids(pid))[1] FROM pg_stat_activity
+WHERE application_name = current_setting('application_name') AND datname = current_database()
+    AND wait_event_type = 'Lock' AND query_start < now() - interval '1s'"""
+
+
+class CaptureRunner(DatabaseRunner):
+    """Runs a capture."""
+
+    kind = "capture"
+
+    def __init__(self, spec: CaptureSpec, client: Any, until: str | None) -> None:
+        """Create it; sends no request yet."""
+        super().__init__(spec.name, spec.url, client, until)
+        self.spec = spec
+        self.ownership = Ownership(self, FORMAT, ": after reset() it reads its tables again")
+        self.report(wal_bytes=0)
+        # The LSN at which a run with `until` ends, and the last one that was saved.
+        self.goal: int | None = None
+        self.saved: int | None = None
+        self._has_slot = False
+
+    def lost(self, problem: str) -> JobError:
+        """Return the error for changes that the capture cannot get any more."""
+        return self.needs_reset(problem, "it reads its tables again, and deletes the keys that are gone")
+
+    def _last_state(self) -> CaptureState:
+        return FORMAT.last(self.job, self.client) or {}
+
+    def _check_unused(self, db: Connection) -> None:
+        """Refuse to begin without a state if the name is in use, or the server has no room."""
+        publication = source.publication(db, self.name) if self.spec.publication is None else None
+        for what, found in [("slot", source.slot(db, self.name)), ("publication", publication)]:
+            if found is not None:
+                problem = f"the server has a {what} {self.name}, but this cluster has no state of {self.title}"
+                advice = f"choose another name. If nothing else uses the {what}, reset() drops it"
+                if what == "publication":
+                    advice += f". To use it as it is, pass publication={self.name!r}"
+                raise PipelineError(f"{problem}, so it may be another cluster's: {advice}")
+        source.check_room(db, self.spec)
+
+    def measure(self, db: Connection) -> source.Slot | None:
+        """Report the lag and the WAL that the slot holds, and return the slot."""
+        slot = source.slot(db, self.name)
+        self._has_slot = slot is not None and not slot.is_lost
+        if slot is not None:
+            with self.reporting:
+                position = self.saved or slot.confirmed or slot.current
+                self.report(lag=max(0, (self.goal or slot.current) - position), wal_bytes=slot.held)
+        return slot
+
+    def watch(self, done: threading.Event) -> None:
+        """Measure the slot, and name a backend for which a statement waits, as the creation of the slot may."""
+        with self.connect() as db:
+            while not done.is_set():
+                self.measure(db)
+                if (pid := one(db, _BLOCKER)) is not None:
+                    self.log_once(f"backend {pid}", f"waits for the open transaction of backend {pid}")
+                done.wait(MEASURE)
+
+    def left_behind(self) -> str | None:
+        """Return what it means for the server that the slot has no reader."""
+        if not self._has_slot:
+            return None
+        effect = f"its slot {self.name} keeps all new WAL, and fills the server's disk"
+        return f"while {self.title} does not run, {effect}: run it again soon, or drop the slot with reset()"
+
+    def saved_status(self) -> PipelineStatus:
+        """Return the lag of the saved LSN, and the WAL that the slot holds."""
+        self.saved = self._last_state().get("lsn")
+        with self.explained(), self.connect() as db:
+            self.measure(db)
+        return self.status
+
+    def prepare(self) -> None:
+        """Check the server and the tables, before anything is created."""
+        with self.connect() as db:
+            source.check_server(db, self.spec)
+            state = self._last_state()
+            if "run" in state:
+                self.measure(db)
+            tables = catalog.describe_all(db, self.spec)
+            for table in tables:
+                if table.unreadable is not None and table.title not in state.get("tables", {}):
+                    raise catalog.refusal(self.spec, f"table {table.given} {table.unreadable}")
+            if self.spec.publication is not None:
+                source.check_published(db, self.spec, tables)
+            if not exists(self.client, self.job.state_topic):
+                self._check_unused(db)
+        # A pooler may refuse only this kind of connection.
+        with self.connect(replication="database"):
+            pass
+
+    def attempt(self) -> None:
+        """Continue from the state with a new producer and new connections."""
+        try:
+            with self.connect() as db:
+                self._attempt(db)
+        except PipelineError:
+            # A reset or another run explains a missing slot or publication.
+            with suppress(errors.KafkaError):
+                self.ownership.check()
+            raise
+        except sqlite3.OperationalError as error:
+            advice = "it needs room for a table twice, in the folder that SQLITE_TMPDIR or TMPDIR names"
+            raise PipelineError(f"{self.title} cannot use its temporary file ({error}): {advice}") from error
+
+    def _attempt(self, db: Connection) -> None:
+        limit_ms = longest_transaction(self.client)
+        with self.ownership.new_log(transaction_timeout_ms=limit_ms, batch_size=_BATCH_BYTES) as log:
+            self.report(read=self.status.written)
+            state = self.ownership.load(log) or {}
+            if "run" not in state:
+                self._check_unused(db)
+            earlier = state.get("publication") or self.name
+            if state.get("lsn") and earlier != self.spec.publication_name:
+                raise self.lost(f"its publication was {earlier} and not {self.spec.publication_name}")
+            steps = Steps(self, log, state)
+            try:
+                with closing(Session(steps, db)) as session:
+                    session.run()
+            finally:
+                # Each further attempt may fail alike, so the log names the cause.
+                if steps.began_at is not None and (monotonic() - steps.began_at) * 1000 >= limit_ms:
+                    problem = f"took longer for one transaction than the brokers allow ({limit_ms} ms)"
+                    self.log_once("overdue", f"{problem}: raise their transaction.max.timeout.ms")
+
+    def reset(self) -> None:
+        """Forget the state, which stops the run that owns it, and drop the slot and its own publication."""
+        with self.explained(), self.connect() as db:
+            state = self._last_state()
+            if exists(self.client, self.job.state_topic):
+                with self.ownership.new_log() as log:
+                    log.commit({})
+                    log.settle(self.job.state_topic)
+            end_other_backends(db)
+            if (slot := source.slot(db, self.name)) is not None and slot.is_here:
+                source.free_slot(db, self.name)
+                db.execute(
+                    "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1",
+                    [self.name],
+                )
+            given = state.get("publication") if "run" in state else self.spec.publication
+            if given is None and self.spec.publication != self.name:
+                db.execute(f"DROP PUBLICATION IF EXISTS {quoted(self.name)}")

@@ -1,0 +1,297 @@
+"""The tables of a capture as the catalog describes them, and the checks that keep it from harming the application."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import psycopg
+from psycopg import sql
+
+from strandline._sql.capture_state import Column, Shape, columns_of, spelling_of, topic_of
+from strandline.errors import PipelineError
+from strandline.postgres._database import quoted, results, table_name
+
+if TYPE_CHECKING:
+    from strandline.postgres._database import Connection
+    from strandline.postgres._specs import CaptureSpec
+
+# The first version that publishes generated columns, and the first that publishes schemas.
+GENERATED, _SCHEMAS = 180000, 150000
+# The first version that has all changes of a partitioned table. In 14, an old row lacks the default of an added column,
+# and a table that was written before it was attached may stay unpublished.
+_ROOTS = 150000
+# A statement of the application that needs the table alone waits behind a lock, and all others wait behind that one.
+_LOCK_TIMEOUT = "50ms"
+# A lock is refused, or the table or one of its columns has another name by now.
+OUT_OF_REACH = (
+    psycopg.errors.LockNotAvailable,
+    psycopg.errors.UndefinedTable,
+    psycopg.errors.InvalidSchemaName,
+    psycopg.errors.UndefinedColumn,
+)
+# One statement, so that all parts are of one moment. It locks no table, as `pg_partition_tree` and the views would.
+_TABLE = """
+WITH RECURSIVE
+    own AS (SELECT * FROM pg_class WHERE oid = (SELECT to_regclass({table}))),
+    pub AS (SELECT xmin::text::bigint AS version, * FROM pg_publication WHERE pubname = {publication}),
+    tree (id, link) AS (
+        SELECT oid, 0::bigint FROM own
+        UNION ALL
+        SELECT inhrelid, i.xmin::text::bigint FROM tree, pg_inherits i, own WHERE inhparent = id AND relkind = 'p'),
+    line (id) AS (
+        SELECT oid FROM own
+        UNION ALL
+        SELECT inhparent FROM line, pg_inherits, own WHERE inhrelid = id AND relispartition),
+    typed (number, type, modifier) AS (
+        SELECT attnum, atttypid, atttypmod FROM pg_attribute, own WHERE attrelid = own.oid AND attnum > 0
+        UNION ALL
+        SELECT number, typbasetype, typtypmod FROM typed JOIN pg_type t ON t.oid = type AND typtype = 'd')
+SELECT json_build_object(
+    'oid', own.oid::bigint, 'schema', nspname, 'name', relname, 'kind', relkind,
+    'is_owned', pg_has_role(relowner, 'USAGE'), 'is_readable', has_table_privilege(own.oid, 'SELECT'),
+    'hides_rows', row_security_active(own.oid),
+    'key', array(
+        SELECT attname FROM pg_index, unnest(indkey[:indnkeyatts - 1]) WITH ORDINALITY k (number, place), pg_attribute
+        WHERE indrelid = own.oid AND indisprimary AND attrelid = own.oid AND attnum = number ORDER BY place),
+    'is_deferrable', EXISTS (SELECT FROM pg_index WHERE indrelid = own.oid AND indisprimary AND NOT indimmediate),
+    'columns', array(
+        SELECT json_build_array(attname, atttypid::bigint, atttypmod, attisdropped, attgenerated, (
+            SELECT json_build_array(type::bigint, modifier) FROM typed JOIN pg_type t ON t.oid = type
+            WHERE number = attnum AND typtype <> 'd' AND type <> atttypid))
+        FROM pg_attribute WHERE attrelid = own.oid AND attnum > 0 ORDER BY attnum),
+    'filled', array(SELECT DISTINCT attname FROM tree, pg_attribute WHERE attrelid = id AND atthasmissing),
+    'tree', array(
+        SELECT json_build_array(
+            id::bigint, relfilenode::bigint, link, id::regclass::text, relkind, relpersistence, relreplident)
+        FROM tree JOIN pg_class c ON c.oid = id ORDER BY id),
+    'children', array(
+        SELECT json_build_array(inhrelid::bigint, inhrelid::regclass::text) FROM pg_inherits
+        WHERE inhparent = own.oid AND relkind = 'r' ORDER BY inhrelid),
+    'publication', (SELECT to_jsonb(pub) FROM pub),
+    'entries', array(
+        SELECT json_build_array(
+            id::bigint, id::regclass::text,
+            coalesce(r.oid, {of_schema}, CASE WHEN puballtables THEN pub.oid END)::bigint,
+            coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') IS NOT NULL)
+        FROM line JOIN pg_class c ON c.oid = id CROSS JOIN pub
+            LEFT JOIN pg_publication_rel r ON prpubid = pub.oid AND prrelid = id
+        ORDER BY id))
+FROM own JOIN pg_namespace n ON n.oid = relnamespace"""
+_OF_SCHEMA = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = pub.oid AND pnnspid = c.relnamespace)"
+
+
+@dataclass(frozen=True)
+class Table:
+    """A captured table."""
+
+    # Its name in `tables`.
+    given: str
+    oid: int
+    schema: str
+    name: str
+    topic: str
+    key: list[str]
+    chosen: list[str] | None
+    shape: Shape
+    is_partitioned: bool
+    # The columns that were added with a value for the rows that existed.
+    filled: list[str]
+    # The names of the tables that inherit from it, by their ids.
+    children: dict[int, str]
+    # Why the publication lacks changes of it, and why the role cannot read all its rows; each with the advice.
+    unpublished: str | None
+    unreadable: str | None
+
+    @property
+    def title(self) -> str:
+        """Its name in messages and in the state."""
+        return f"{self.schema}.{self.name}"
+
+    @property
+    def sql(self) -> str:
+        """Its name in a statement, with its partitions, but without the tables that inherit from it."""
+        return f"{'' if self.is_partitioned else 'ONLY '}{quoted(self.schema, self.name)}"
+
+    @property
+    def oids(self) -> list[int]:
+        """Its id, and those of its partitions."""
+        return [oid for oid, _, _ in self.shape["files"]]
+
+    @property
+    def columns(self) -> list[Column]:
+        """The columns of its events."""
+        return columns_of(self.shape, "kept")
+
+    @property
+    def spelling(self) -> list[list[int]] | None:
+        """What decides the JSON of its keys."""
+        return spelling_of(self.key, {it.name: (it.type, it.modifier) for it in self.columns})
+
+    def has_rows_of(self, earlier: Shape) -> bool:
+        """Return whether the JSON of each row is what it was with an earlier shape, unless the stream has its change.
+
+        That is so if the files are the same, and only modifiers have changed, or empty columns were added.
+        """
+        if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
+            return False
+        old = [Column(*it) for it in earlier["columns"]]
+        new = [Column(*it) for it in self.shape["columns"]]
+        if [it._replace(modifier=0) for it in old] != [it._replace(modifier=0) for it in new[: len(old)]]:
+            return False
+        return not any(it.use == "dropped" or it.name in self.filled for it in new[len(old) :])
+
+
+def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
+    """Return the error for a source that cannot be captured."""
+    return PipelineError(f"capture {spec.name!r} cannot run, because {problem}")
+
+
+def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
+    """Return the tables. Refuse one whose changes the log would lack, or whose updates a publication would stop."""
+    tables = [describe(db, spec, given) for given in spec.tables]
+    by_topic: dict[str, Table] = {}
+    by_oid: dict[int, Table] = {}
+    for table in tables:
+        if (other := by_topic.setdefault(table.topic, table)) is not table:
+            raise refusal(spec, f"tables {other.title} and {table.title} would have the same topic {table.topic}")
+        for oid in table.oids:
+            if (other := by_oid.setdefault(oid, table)) is not table:
+                raise refusal(
+                    spec, f"one of {other.title} and {table.title} is a partition of the other: name only one"
+                )
+    return tables
+
+
+def describe(db: Connection, spec: CaptureSpec, given: str) -> Table:
+    """Return a table without locking it. A migration that is in the WAL may not be visible yet."""
+    [rows] = results(db, _query(db, spec, given))
+    return _table(db, spec, given, rows)
+
+
+def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements: str) -> tuple[Table, list[Any]]:
+    """Return a table as it is under a lock, and the rows of the last of some statements that run under that lock.
+
+    All is one message and one transaction, so the server never waits for this process while it holds the lock. Raises
+    one of `OUT_OF_REACH` if the table cannot be locked.
+    """
+    lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
+    found = results(db, *lock, _query(db, spec, table.given), *statements)
+    return _table(db, spec, table.given, found[0]), found[-1]
+
+
+def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
+    return _TABLE.format(
+        table=sql.quote(table_name(given), db),
+        publication=sql.quote(spec.publication_name, db),
+        of_schema=_OF_SCHEMA if db.info.server_version >= _SCHEMAS else "NULL",
+    )
+
+
+def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Table:
+    if not rows:
+        raise refusal(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
+    [(found,)] = rows
+    options = found["publication"] or {}
+    sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
+    columns = [_column(it, spec.tables[given], sends_generated) for it in found["columns"]]
+    if problem := _problem(db, spec, found, columns, spec.tables[given]):
+        raise refusal(spec, f"table {given} {problem}")
+    shape = Shape(
+        files=[it[:3] for it in found["tree"]],
+        entries=[options.get("version", 0), *(entry for _, _, entry, _ in found["entries"] if entry)],
+        columns=[list(column) for column in columns],
+    )
+    return Table(
+        given=given,
+        oid=found["oid"],
+        schema=found["schema"],
+        name=found["name"],
+        topic=topic_of(spec.name, f"{found['schema']}.{found['name']}"),
+        key=found["key"],
+        chosen=spec.tables[given],
+        shape=shape,
+        is_partitioned=found["kind"] == "p",
+        filled=found["filled"],
+        children=dict(found["children"]),
+        unpublished=_unpublished(spec, found),
+        unreadable=_unreadable(db, found),
+    )
+
+
+def _column(found: list[Any], chosen: list[str] | None, sends_generated: bool) -> Column:
+    name, kind, modifier, is_dropped, generation, base = found
+    if is_dropped:
+        return Column("", 0, 0, "dropped", None)
+    if generation and not sends_generated:
+        return Column(name, kind, modifier, "unsent", base)
+    return Column(name, kind, modifier, "kept" if chosen is None or name in chosen else "omitted", base)
+
+
+def _problem(
+    db: Connection, spec: CaptureSpec, found: dict[str, Any], columns: list[Column], chosen: list[str] | None
+) -> str | None:
+    """Return why a table cannot be captured, with the statement that helps."""
+    alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
+    key = found["key"]
+    if found["kind"] not in ("r", "p"):
+        return "is no plain table"
+    if found["kind"] == "p" and db.info.server_version < _ROOTS:
+        return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
+    for oid, _, _, name, kind, persistence, _ in found["tree"]:
+        subject = "" if oid == found["oid"] else f"has the partition {name}, which "
+        if kind not in ("r", "p"):
+            return f"{subject}is no plain table"
+        if persistence != "p":
+            return f"{subject}is not logged: run ALTER TABLE {name} SET LOGGED"
+    if spec.publication is None and not found["is_owned"]:
+        advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
+        return f"belongs to another role: {advice}"
+    if not key:
+        return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
+    if found["is_deferrable"]:
+        return "has a deferrable primary key, so two rows may have the same key within a transaction"
+    statements = []
+    for oid, _, _, name, kind, _, identity in found["tree"]:
+        if identity != "f" and (kind == "r" or oid == found["oid"]):
+            statements.append(f"ALTER TABLE {name} REPLICA IDENTITY FULL")
+    if statements:
+        return f"does not log the whole old row: run {'; '.join(statements)}"
+    if virtual := [
+        name for name, _, _, is_dropped, generation, _ in found["columns"] if generation == "v" and not is_dropped
+    ]:
+        return f"has a virtual column, so its updates would fail: make {', '.join(virtual)} STORED"
+    if not {*key} <= {column.name for column in columns if column.use == "kept"}:
+        return f"has the key {', '.join(key)}, which must be among its captured columns"
+    names = {column.name for column in columns}
+    if missing := [name for name in chosen or () if name not in names]:
+        return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
+    return None
+
+
+def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
+    name = quoted(found["schema"], found["name"])
+    alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
+    entries = [it for it in found["entries"] if it[2] is not None]
+    if not entries:
+        return f"lacks table {name}: run {alter} ADD TABLE {name}"
+    by_root = found["publication"]["pubviaroot"]
+    for oid, published, _, is_limited in entries:
+        if by_root and oid != found["oid"]:
+            return f"has the changes of {name} under the name {published}: name that table in tables="
+        if is_limited:
+            statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
+            return f"has only some rows or columns of {published}: name another publication, or run {statements}"
+    if found["kind"] == "p" and not by_root:
+        statement = f"{alter} SET (publish_via_partition_root = true)"
+        return f"has the changes of {name} under the names of its partitions: run {statement}"
+    return None
+
+
+def _unreadable(db: Connection, found: dict[str, Any]) -> str | None:
+    role = quoted(db.info.user)
+    if not found["is_readable"]:
+        return f"may not be read by its role: run GRANT SELECT ON {quoted(found['schema'], found['name'])} TO {role}"
+    if found["hides_rows"]:
+        return f"has policies that hide rows from its role: run ALTER ROLE {role} BYPASSRLS"
+    return None

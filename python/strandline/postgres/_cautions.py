@@ -1,0 +1,86 @@
+"""What a sink cannot do with its table or its role. It says so at its start, with the statement that helps."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline.errors import PipelineError
+from strandline.postgres._database import one, quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from strandline.postgres._database import Connection
+    from strandline.postgres._specs import SinkSpec
+    from strandline.postgres._target import Target
+
+# The foreign keys from and to a table, each with the table at its other end, and the states in that table's schema.
+_FOREIGN_KEYS = """
+SELECT conname, conrelid::regclass::text, other.oid::bigint, other.oid::regclass::text, state.oid::regclass::text,
+    has_table_privilege(state.oid, 'SELECT') AND has_schema_privilege(state.relnamespace, 'USAGE')
+FROM pg_constraint
+    JOIN pg_class other ON other.oid = CASE conrelid WHEN $1::oid THEN confrelid ELSE conrelid END
+    JOIN pg_class state ON state.relnamespace = other.relnamespace AND state.relname = 'strandline_state'
+WHERE contype = 'f' AND $1::oid IN (conrelid, confrelid) ORDER BY conname"""
+_CHILDREN = """
+SELECT inhrelid::regclass::text FROM pg_inherits JOIN pg_class c ON c.oid = inhparent
+WHERE inhparent = $1::oid AND relkind = 'r' ORDER BY 1"""
+
+
+def _grant(db: Connection, table: str, privileges: Sequence[str]) -> str | None:
+    """Return the statement that grants those of these privileges on a table which the role lacks, if it lacks one."""
+    missing = []
+    for privilege in privileges:
+        function = "has_table_privilege" if privilege == "DELETE" else "has_any_column_privilege"
+        if not one(db, f"SELECT {function}($1::text, $2::text)", table, privilege):
+            missing.append(privilege)
+    return f"GRANT {', '.join(missing)} ON {table} TO {quoted(db.info.user)}" if missing else None
+
+
+def _can_save(db: Connection, spec: SinkSpec, state: str) -> bool:
+    """Return whether the role can save the state. Only a first start inserts it, and only a reset deletes it."""
+    if _grant(db, state, ["SELECT", "UPDATE"]):
+        return False
+    return bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name)) or not _grant(db, state, ["INSERT"])
+
+
+def check_permissions(db: Connection, spec: SinkSpec, target: Target) -> None:
+    """Refuse a role with which no step could succeed."""
+    role = quoted(db.info.user)
+    state, rejected = (quoted(target.schema, name) for name in ("strandline_state", "strandline_rejected"))
+    statements = [_grant(db, quoted(target.schema, target.name), ["INSERT"])]
+    has_state, has_rejected = (one(db, "SELECT to_regclass($1) IS NOT NULL", name) for name in (state, rejected))
+    if has_state and not _can_save(db, spec, state):
+        statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
+    if not (has_state and has_rejected) and not one(db, "SELECT has_schema_privilege($1, 'CREATE')", target.schema):
+        statements.append(f"GRANT CREATE ON SCHEMA {quoted(target.schema)} TO {role}")
+    if target.is_staged and not one(db, "SELECT has_database_privilege(current_database(), 'TEMPORARY')"):
+        statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
+    if any(statements):
+        advice = "; ".join(filter(None, [*statements, *_later_grants(db, spec, target, has_rejected)]))
+        raise PipelineError(f"sink {spec.name!r} cannot run, because its role lacks a permission: run {advice}")
+
+
+def _later_grants(db: Connection, spec: SinkSpec, target: Target, has_rejected: bool) -> list[str]:
+    """Return the statements for permissions that only some records need."""
+    statements = []
+    if spec.key:
+        statements.append(_grant(db, quoted(target.schema, target.name), ["SELECT", "UPDATE", "DELETE"]))
+    if spec.errors == "reject" and has_rejected:
+        statements.append(_grant(db, quoted(target.schema, "strandline_rejected"), ["INSERT"]))
+    return [statement for statement in statements if statement]
+
+
+def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
+    """Yield a sentence for each thing at which the sink may fail later. Its own state must be saved."""
+    table = quoted(target.schema, target.name)
+    if statements := _later_grants(db, spec, target, True):
+        yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
+    for name, owner, other_oid, other, state, is_readable in db.execute(_FOREIGN_KEYS, [target.oid]).fetchall():
+        if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
+            problem = f"may stop for good at the foreign key {name} between {table} and {other}"
+            reason = "sinks do not write rows in the order that it needs"
+            yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
+    for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if spec.key else ():
+        problem = f"does not update the rows of the child table {child}, but its deletes reach them"
+        yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"

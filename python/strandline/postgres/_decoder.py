@@ -1,0 +1,217 @@
+"""Turns the messages of a stream into the events of the open step."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline._sql.capture_state import columns_of, spelling_of
+from strandline.postgres import _catalog as catalog, _events as events, _replication as replication
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from strandline.postgres._catalog import Table
+    from strandline.postgres._database import Connection
+    from strandline.postgres._reads import Read
+    from strandline.postgres._replication import Relation
+    from strandline.postgres._steps import Steps
+
+_KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _INSERT, _UPDATE, _DELETE = b"kBCRTIUD"
+
+
+class Doubt(Exception):
+    """The topics of some tables may differ from them within the open step, which must be aborted for their reads."""
+
+    def __init__(self, tables: list[Table]) -> None:
+        """Create it."""
+        super().__init__()
+        self.tables = tables
+
+
+def _is_described_by(relation: Relation, table: Table) -> bool:
+    """Return whether a Relation has the first columns of a table, with their types."""
+    sent = [(name, kind) for name, (kind, _) in relation.columns.items()]
+    return sent == [(it.name, it.type) for it in columns_of(table.shape, "kept", "omitted")][: len(sent)]
+
+
+class Decoder:
+    """Follows one stream for some tables. Each skips the transactions before its own LSN."""
+
+    def __init__(
+        self,
+        steps: Steps,
+        db: Connection,
+        stream: replication.Stream,
+        tables: Iterable[Table],
+        reads: Mapping[str, Read],
+        end: int | None,
+    ) -> None:
+        """Create it. It reads no transaction that commits at the LSN `end` or later."""
+        self._steps = steps
+        self._db = db
+        self._stream = stream
+        self._reads = reads
+        self._end = end
+        self.tables = {table.oid: table for table in tables}
+        # By the id of a table: its last Relation, that of the partition after it, and the changes that they describe.
+        self._relations: dict[int, Relation] = {}
+        self._partitions: dict[int, Relation] = {}
+        self._changes: dict[int, events.Changes] = {}
+        # The partitioned table whose Relation has just arrived.
+        self._root: int | None = None
+        # The LSN before which all transactions are decoded, and the transaction that is open.
+        self.position = steps.lsn
+        self.origin: events.Origin | None = None
+        # The position at the last commit.
+        self.committed = steps.lsn
+        # The bytes of the messages whose events are not sent yet, and whether the open step has changes that are.
+        self._size = 0
+        self._has_flushed = False
+        # Whether the server waits for its LSN to be confirmed, as it does before a shutdown.
+        self.is_urgent = False
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the open step has changes."""
+        return self._size > 0 or self._has_flushed
+
+    def read(self, wait: float, *, stops_at_commit: bool) -> bool:
+        """Decode the messages that arrive within so many seconds, and return whether there were any."""
+        kind = None
+        for message in self._stream.messages(wait):
+            kind = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
+            if self.origin is None:
+                if kind == _KEEPALIVE:
+                    lsn, is_urgent = replication.keepalive(message)
+                    self.position = max(self.position, lsn)
+                    self.is_urgent |= is_urgent
+                elif kind == _BEGIN:
+                    lsn, millis = replication.begin(message)
+                    if self._end is not None and lsn >= self._end:
+                        self.position = self._end
+                        break
+                    self.origin = events.origin(lsn, millis)
+            elif kind in (_INSERT, _UPDATE, _DELETE):
+                oid = replication.table_of(message)
+                if changes := self._changes.get(oid) or self._admit(oid, self.origin.lsn):
+                    old, new = replication.rows(message)
+                    if old is None and kind != _INSERT:
+                        raise self._steps.runner.lost(
+                            f"table {changes.table.title} was changed without REPLICA IDENTITY FULL"
+                        )
+                    changes.add(old, new, self.origin)
+                    # A null takes one byte of a message, but its name in the event.
+                    self._size += len(message) + 64 * len(old or new or ())
+                    if self._size >= events.BATCH_BYTES:
+                        self._flush()
+            elif kind == _COMMIT:
+                self.origin = None
+                self.position = replication.commit(message)
+                if stops_at_commit:
+                    break
+            elif kind == _RELATION:
+                self._describe(replication.relation(message))
+            elif kind == _TRUNCATE:
+                self._truncate(replication.truncated(message), self.origin)
+        return kind is not None
+
+    def commit(self) -> None:
+        """Commit the step, which has the transactions before the position."""
+        self._flush()
+        for table in self.tables.values():
+            saved = self._steps.tables[table.title]
+            saved["lsn"] = max(saved["lsn"], self.position)
+        self._steps.commit()
+        for read in self._reads.values():
+            read.file.commit()
+        self.committed = self.position
+        self._has_flushed = self.is_urgent = False
+        self._stream.confirmed = self._steps.lsn
+        self._stream.reply()
+
+    def _flush(self) -> None:
+        for changes in self._changes.values():
+            self._send(changes)
+        self._has_flushed |= self._size > 0
+        self._size = 0
+
+    def _send(self, changes: events.Changes) -> None:
+        if (read := self._reads.get(changes.table.title)) is None:
+            self._steps.send(changes.table, changes.take_events())
+        elif taken := changes.take_rows():
+            read.take(taken)
+
+    def _describe(self, relation: Relation) -> None:
+        """Keep a Relation until its first change. That of a partitioned table is followed by that of the partition."""
+        root = self._root
+        self._root = None
+        if (table := self.tables.get(relation.oid)) is not None:
+            if (changes := self._changes.pop(table.oid, None)) is not None:
+                self._send(changes)
+            self._relations[table.oid] = relation
+            self._root = table.oid if table.is_partitioned else None
+        elif root is not None:
+            self._partitions[root] = relation
+
+    def _skips(self, table: Table, lsn: int) -> bool:
+        """Return whether the topic has a transaction's changes of a table, or gets their rows from the pieces."""
+        read = self._reads.get(table.title)
+        if read is not None and read.is_held and not read.is_fresh(lsn):
+            return True
+        return lsn < self._steps.tables[table.title]["lsn"]
+
+    def _admit(self, oid: int, lsn: int) -> events.Changes | None:
+        """Check a table at its first change after a Relation. Return its collector, unless the change is skipped."""
+        partition = self._partitions.pop(oid, None)
+        table = self.tables.get(oid)
+        if table is None or self._skips(table, lsn):
+            return None
+        relation = self._relations[oid]
+        table, is_doubtful = self._look_at(table)
+        is_doubtful |= not _is_described_by(relation, table)
+        is_doubtful |= partition is not None and partition.oid not in table.oids
+        has_whole_rows = relation.has_whole_rows and (partition is None or partition.has_whole_rows)
+        spelling = spelling_of(table.key, relation.columns)
+        is_usable = has_whole_rows and spelling is not None
+        if (read := self._reads.get(table.title)) is None:
+            if not self._steps.follow_shape(table) or is_doubtful or not is_usable:
+                raise Doubt([table])
+        else:
+            read.review(table, is_doubtful=is_doubtful)
+            if not has_whole_rows:
+                problem = f"finds changes of table {table.title} without REPLICA IDENTITY FULL"
+                self._steps.runner.log_once(problem, f"{problem}, so it writes only their result")
+            if not is_usable or self._steps.tables[table.title]["spelling"] not in (None, spelling):
+                read.hold()
+            if self._skips(table, lsn):
+                return None
+        self._changes[oid] = events.Changes(table, relation.columns)
+        return self._changes[oid]
+
+    def _look_at(self, table: Table) -> tuple[Table, bool]:
+        """Return a table as it is now, and whether a migration may be in the WAL that the catalog does not show yet.
+
+        The Relation alone would not do, because `ALTER ... USING` to the same type leaves it as it was.
+        """
+        spec = self._steps.runner.spec
+        try:
+            found, _ = catalog.describe_locked(self._db, spec, table)
+        except catalog.OUT_OF_REACH:
+            found = None
+        described = found or catalog.describe(self._db, spec, table.given)
+        if described.title != table.title:
+            raise self._steps.runner.lost(f"table {table.title} was replaced by another one")
+        return described, found is None
+
+    def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:
+        self._root = None
+        self._partitions.clear()
+        tables = [self.tables[oid] for oid in oids if oid in self.tables]
+        tables = [table for table in tables if not self._skips(table, origin.lsn)]
+        # Only the file of a read knows the keys.
+        if unread := [table for table in tables if table.title not in self._reads]:
+            raise Doubt(unread)
+        self._flush()
+        for table in tables:
+            self._has_flushed = True
+            self._reads[table.title].truncate(origin, self._stream.reply)

@@ -1,0 +1,259 @@
+"""Converts PostgreSQL's texts to Debezium's events in plain JSON, a column at a time. There is no I/O here.
+
+The pieces of a read and the stream share this conversion, so a row has the same key and the same JSON in both.
+
+**Events add up.** Each `before` is the last `after` of its key, where a null equals a missing field. A key that the
+topic has gets `u` or `d`, and any other key gets `c` for an insert, and otherwise `r`.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+
+from strandline._sql.capture_state import BOOLEAN, BYTEA, FLOATS, INTEGERS, TIMESTAMPS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from strandline.postgres._catalog import Table
+    from strandline.postgres._replication import Row
+
+# A batch ends at so many values or bytes.
+BATCH_VALUES, BATCH_BYTES = 120_000, 8 << 20
+# Stands for the row of a key whose last record has a value but no row, as one of another program may.
+NO_ROW = b"null"
+_UNESCAPED = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
+_NO_TEXT = pa.scalar(None, pa.string())
+# The operation of a tombstone within a batch.
+_TOMBSTONE = "-"
+
+
+def _joined(*parts: Any) -> pa.Array:
+    return pc.binary_join_element_wise(*parts, "")
+
+
+def _string(texts: pa.Array) -> pa.Array:
+    data = texts.buffers()[2]
+    special = {*data.to_pybytes().translate(None, _UNESCAPED)} if data else set()
+    # The backslash is the largest of these bytes, and must be replaced first.
+    for character in map(chr, sorted(special, reverse=True)):
+        texts = pc.replace_substring(texts, character, json.dumps(character)[1:-1])
+    return _joined('"', texts, '"')
+
+
+def _json(texts: pa.Array, kind: int) -> pa.Array:
+    """Return the JSON of each value of a column."""
+    if kind == BOOLEAN:
+        texts = pc.if_else(pc.equal(texts, "t"), "true", "false")
+    elif kind in FLOATS:
+        texts = pc.if_else(pc.is_in(texts, pa.array(["NaN", "Infinity", "-Infinity"])), _joined('"', texts, '"'), texts)
+    elif kind in TIMESTAMPS:
+        iso = pc.replace_substring(pc.replace_substring(texts, " ", "T"), "+00", "Z")
+        texts = _joined('"', pc.if_else(pc.ends_with(texts, " BC"), texts, iso), '"')
+    elif kind == BYTEA:
+        texts = _joined('"', pc.utf8_slice_codeunits(texts, 2), '"')
+    elif kind not in INTEGERS:
+        texts = _string(texts)
+    return texts.fill_null("null")
+
+
+def _name(name: str) -> str:
+    return json.dumps(name, ensure_ascii=False)
+
+
+def _object(columns: Mapping[str, pa.Array]) -> pa.Array:
+    parts = [it for at, name in enumerate(columns) for it in (f"{',' if at else '{'}{_name(name)}:", columns[name])]
+    return _joined(*parts, "}")
+
+
+def _values(table: Table, before: Any, after: Any, operations: pa.Array, origin: Any) -> pa.Array:
+    source = f'","source":{{"table":{_name(table.name)},'
+    values = _joined('{"before":', before, ',"after":', after, ',"op":"', operations, source, origin, "}}")
+    return pc.if_else(pc.equal(operations, _TOMBSTONE), _NO_TEXT, values)
+
+
+def row_of(value: bytes | None) -> bytes | None:
+    """Return the JSON of an event's `after`; `None` for a tombstone.
+
+    No value of a column is an object, and a text has its quotes escaped, so these marks cannot be within a row.
+    """
+    if value is None:
+        return None
+    head = value.rpartition(b',"source":{"table":')[0]
+    start = head.find(b',"after":{')
+    if start < 0 or not head.endswith((b'},"op":"r"', b'},"op":"c"', b'},"op":"u"')):
+        return NO_ROW
+    return head[start + len(b',"after":') : -len(b',"op":"r"')]
+
+
+# A number keeps its digits, and differs from a text with these digits.
+_fields = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode).decode
+
+
+def is_same_row(old: bytes, new: bytes) -> bool:
+    """Return whether two rows have the same values, where a null equals a missing field."""
+    if old == new:
+        return True
+    one, other = _fields(old.decode()), _fields(new.decode())
+    return all(one.get(name) == other.get(name) for name in one.keys() | other.keys())
+
+
+class Origin(NamedTuple):
+    """The LSN of a transaction's commit, and the part of `source` that is the same for all its events."""
+
+    lsn: int
+    text: str
+
+
+def origin(lsn: int, millis: int) -> Origin:
+    """Return the origin of a transaction or of a step of a read."""
+    return Origin(lsn, f'"lsn":{lsn},"ts_ms":{millis}')
+
+
+class Change(NamedTuple):
+    """The new row of a key, or `None` if it is gone. The cause is `c`, `u` or `d` in the stream, and `r` in a read."""
+
+    cause: str
+    key: bytes
+    row: bytes | None
+    origin: Origin
+
+
+class Events:
+    """Collects events that continue the rows which the topic has."""
+
+    def __init__(self, table: Table) -> None:
+        """Create it without events."""
+        self._table = table
+        self._events: list[tuple[bytes, bytes, bytes, str, str]] = []
+
+    def add(self, before: bytes | None, change: Change) -> None:
+        """Add the events of a change. An UPDATE that changes nothing has one, because programs send a row again so."""
+        cause, key, after, (_, where) = change
+        if after is None:
+            if before is not None and before != NO_ROW:
+                self._events.append((key, before, NO_ROW, "d", where))
+            if before is not None:
+                self._events.append((key, NO_ROW, NO_ROW, _TOMBSTONE, where))
+        elif before is None or before == NO_ROW:
+            self._events.append((key, NO_ROW, after, "c" if cause == "c" else "r", where))
+        elif cause == "u" or not is_same_row(before, after):
+            self._events.append((key, before, after, "u", where))
+
+    def take(self) -> pa.Table | None:
+        """Return the keys and the values."""
+        if not self._events:
+            return None
+        raw_keys, *parts = zip(*self._events, strict=True)
+        keys = pa.array(raw_keys, pa.binary())
+        # Only a key that another program has written may be no text.
+        with suppress(pa.ArrowInvalid):
+            keys = keys.cast(pa.string())
+        return pa.table({"key": keys, "value": _values(self._table, *(pa.array(it, pa.string()) for it in parts))})
+
+
+def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
+    """Yield the `key` and the JSON of each row, as `after`. `rows` has the text of a `ROW` in each line."""
+    columns = table.columns
+    # The first and the last field are parentheses.
+    names = [str(at) for at in range(len(columns) + 2)]
+    texts = pyarrow.csv.read_csv(
+        pa.BufferReader(rows + b"\n"),
+        pyarrow.csv.ReadOptions(use_threads=False, block_size=len(rows) + 2, column_names=names),
+        pyarrow.csv.ParseOptions(newlines_in_values=True, escape_char="\\"),
+        pyarrow.csv.ConvertOptions(
+            column_types=dict.fromkeys(names, pa.string()),
+            null_values=[""],
+            strings_can_be_null=True,
+            quoted_strings_can_be_null=False,
+        ),
+    )
+    for batch in texts.to_batches(max(1, BATCH_VALUES // len(columns))):
+        row = {column.name: _json(batch[at + 1], column.type) for at, column in enumerate(columns)}
+        yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
+
+
+def of_part(table: Table, rows: pa.Table, where: Origin) -> pa.Table:
+    """Return the keys and values for rows with a `key`, an `after`, and a `before` that is null for a new key."""
+    operations = pc.if_else(rows["before"].is_null(), "r", "u")
+    values = _values(table, rows["before"].fill_null("null"), rows["after"], operations, where.text)
+    return pa.table({"key": rows["key"], "value": values})
+
+
+class Changes:
+    """Collects the changes of a table, which have the columns of one Relation message."""
+
+    def __init__(self, table: Table, columns: Mapping[str, list[int]]) -> None:
+        """Create it for the type and modifier of each column of the Relation."""
+        self.table, self._width = table, len(columns)
+        self._captured = {
+            name: (at, kind)
+            for at, (name, (kind, _)) in enumerate(columns.items())
+            if name in (table.chosen or columns)
+        }
+        self._key = [self._captured[name][0] for name in table.key]
+        self._nothing: Row = [None] * self._width
+        self._operations: list[str] = []
+        self._origins: list[Origin] = []
+        # The values of the old row and of the new row of each event, one after another.
+        self._values: Row = []
+
+    def add(self, old: Row | None, new: Row | None, where: Origin) -> None:
+        """Add an insert, an update or a delete. A changed key is a delete and an insert."""
+        if old and new and [old[at] for at in self._key] == [new[at] for at in self._key]:
+            return self._add("u", old, new, where)
+        if old:
+            self._add("d", old, self._nothing, where)
+            self._add(_TOMBSTONE, old, self._nothing, where)
+        if new:
+            self._add("c", self._nothing, new, where)
+        return None
+
+    def _add(self, operation: str, old: Row, new: Row, where: Origin) -> None:
+        self._operations.append(operation)
+        self._origins.append(where)
+        self._values += old
+        self._values += new
+
+    def _take(self) -> tuple[pa.Array, pa.Array, pa.Array, pa.Array, list[Origin]]:
+        """Return the operations, keys, old rows, new rows and origins of the changes so far, and forget them."""
+        operations, origins = pa.array(self._operations, pa.string()), self._origins
+        old, new = (
+            {
+                name: _json(pa.array(self._values[first + at :: 2 * self._width], pa.string()), kind)
+                for name, (at, kind) in self._captured.items()
+            }
+            for first in (0, self._width)
+        )
+        self._operations, self._origins, self._values = [], [], []
+        is_insert = pc.equal(operations, "c")
+        keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
+        before = pc.if_else(is_insert, "null", _object(old))
+        after = pc.if_else(pc.equal(operations, "d"), "null", _object(new))
+        return operations, keys, before, after, origins
+
+    def take_events(self) -> pa.Table | None:
+        """Return the keys and values of the changes so far, for a topic that has their old rows."""
+        if not self._operations:
+            return None
+        operations, keys, before, after, origins = self._take()
+        texts = pa.array([it.text for it in origins], pa.string())
+        return pa.table({"key": keys, "value": _values(self.table, before, after, operations, texts)})
+
+    def take_rows(self) -> list[Change]:
+        """Return the changes so far, for a topic that may have other rows."""
+        if not self._operations:
+            return []
+        operations, keys, _, after, origins = self._take()
+        columns = operations.to_pylist(), keys.cast(pa.binary()).to_pylist(), after.cast(pa.binary()).to_pylist()
+        changes = []
+        for operation, key, row, where in zip(*columns, origins, strict=True):
+            if operation != _TOMBSTONE:
+                changes.append(Change(operation, key, None if operation == "d" else row, where))
+        return changes

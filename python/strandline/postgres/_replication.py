@@ -1,0 +1,154 @@
+"""PostgreSQL's streaming replication protocol, and version 1 of the messages of pgoutput."""
+
+from __future__ import annotations
+
+import selectors
+import struct
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import psycopg
+from psycopg.pq import ExecStatus
+
+from strandline._base.clock import monotonic
+from strandline.postgres._database import quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline.postgres._database import Connection
+
+# The server ends a connection that sends no reply for so long. A batch may wait for the brokers meanwhile.
+SENDER_TIMEOUT = "60s"
+# The time between replies, in seconds.
+REPLY = 0.25
+# The milliseconds from 1970 to 2000, where PostgreSQL's clock begins.
+_EPOCH = 946_684_800_000
+# A message of pgoutput follows the byte `w`, two LSNs and a time.
+START = 25
+_LENGTH = struct.Struct(">I").unpack_from
+_NULL, _UNCHANGED = b"nu"
+
+# The texts of a row's columns.
+Row = list[bytes | None]
+
+
+def _error(result: Any) -> psycopg.Error:
+    if result is None or result.status != ExecStatus.FATAL_ERROR or not result.error_field(ord("C")):
+        return psycopg.OperationalError("the server has ended the connection")
+    return psycopg.errors.error_from_result(result)
+
+
+class Stream:
+    """The changes of a slot after an LSN. `confirmed` is the LSN up to which the server may forget them."""
+
+    def __init__(self, db: Connection, name: str, publication: str, lsn: int) -> None:
+        """Start to stream on a replication connection."""
+        db.execute(f"SET wal_sender_timeout = '{SENDER_TIMEOUT}'")
+        names = quoted(publication).replace("'", "''")
+        options = f"(proto_version '1', publication_names '{names}')"
+        command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
+        self._connection, self.confirmed, self._replied_at = db.pgconn, lsn, 0.0
+        if (result := self._connection.exec_(command.encode())).status != ExecStatus.COPY_BOTH:
+            raise _error(result)
+
+    def messages(self, wait: float) -> Iterator[bytes]:
+        """Wait at most so many seconds for data, and yield the messages that one read of the socket completes."""
+        if monotonic() > self._replied_at + REPLY:
+            self.reply()
+        read = self._connection.get_copy_data
+        length, message = read(1)
+        if length == 0:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._connection.socket, selectors.EVENT_READ)
+                selector.select(wait)
+            self._connection.consume_input()
+            length, message = read(1)
+        while length > 0:
+            yield bytes(message)
+            length, message = read(1)
+        if length < 0:
+            raise _error(self._connection.get_result())
+
+    def reply(self) -> None:
+        """Confirm the LSN, and ask for a keepalive, which has the LSN that the server has decoded."""
+        now = int(time.time() * 1000 - _EPOCH) * 1000
+        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, True))
+        self._connection.flush()
+        self._replied_at = monotonic()
+
+
+def keepalive(message: bytes) -> tuple[int, bool]:
+    """Return the LSN of a keepalive, and whether the server waits for a reply."""
+    lsn, _, is_urgent = struct.unpack_from(">Qq?", message, 1)
+    return lsn, is_urgent
+
+
+def begin(message: bytes) -> tuple[int, int]:
+    """Return the LSN of a transaction's commit, and its time in milliseconds since 1970."""
+    lsn, micros = struct.unpack_from(">Qq", message, START + 1)
+    return lsn, micros // 1000 + _EPOCH
+
+
+def commit(message: bytes) -> int:
+    """Return the LSN after a transaction."""
+    return int(struct.unpack_from(">Q", message, START + 10)[0])
+
+
+def table_of(message: bytes) -> int:
+    """Return the id of the table of a Relation, Insert, Update or Delete."""
+    return int(_LENGTH(message, START + 1)[0])
+
+
+class Relation(NamedTuple):
+    """A table as it is for the changes that follow."""
+
+    oid: int
+    # Whether it has `REPLICA IDENTITY FULL`.
+    has_whole_rows: bool
+    # The type and its modifier for each column.
+    columns: dict[str, list[int]]
+
+
+def relation(message: bytes) -> Relation:
+    """Return the contents of a Relation."""
+    at = message.index(0, message.index(0, START + 5) + 1) + 2
+    has_whole_rows = message[at - 1 : at] == b"f"
+    count, at, columns = struct.unpack_from(">H", message, at)[0], at + 2, {}
+    for _ in range(count):
+        end = message.index(0, at + 1)
+        columns[message[at + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
+        at = end + 9
+    return Relation(table_of(message), has_whole_rows, columns)
+
+
+def truncated(message: bytes) -> tuple[int, ...]:
+    """Return the ids of the tables of a Truncate."""
+    return struct.unpack_from(f">{_LENGTH(message, START + 1)[0]}I", message, START + 6)
+
+
+def rows(message: bytes) -> tuple[Row | None, Row | None]:
+    """Return the whole old row and the new row of a change. An unchanged TOASTed value is taken from the old row."""
+    part, at, old = message[START + 5 : START + 6], START + 6, None
+    if part != b"N":
+        old, at = _row(message, at, None)
+        old, at = old if part == b"O" else None, at + 1
+    return old, _row(message, at, old)[0] if at < len(message) else None
+
+
+def _row(message: bytes, at: int, old: Row | None) -> tuple[Row, int]:
+    row: Row = []
+    count, at = message[at] << 8 | message[at + 1], at + 2
+    for index in range(count):
+        kind = message[at]
+        if kind == _NULL:
+            row.append(None)
+            at += 1
+        elif kind == _UNCHANGED:
+            row.append(old[index] if old else None)
+            at += 1
+        else:
+            start = at + 5
+            at = start + _LENGTH(message, at + 1)[0]
+            row.append(message[start:at])
+    return row, at

@@ -1,0 +1,289 @@
+"""One attempt of a capture: it follows the stream, and gives the reads of tables their turns between its steps.
+
+Crash: a step has whole transactions of the database, and the LSN after them for each table. The slot is confirmed only
+afterwards, up to the lowest of these LSNs, and the next run streams from there.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline._base.clock import monotonic
+from strandline._jobs import topics
+from strandline._jobs.origins import lineage_of_topic, topic_id
+from strandline._sql.capture_state import SavedTable, columns_of
+from strandline.postgres import _catalog as catalog, _replication as replication, _source as source
+from strandline.postgres._database import end_other_backends
+from strandline.postgres._decoder import Decoder, Doubt
+from strandline.postgres._reads import Read
+
+if TYPE_CHECKING:
+    from strandline.postgres._catalog import Table
+    from strandline.postgres._database import Connection
+    from strandline.postgres._steps import Steps
+
+# In seconds: the least time between steps, which is also the turn of the reads, and the longest time until the catalog
+# is compared and an LSN without changes is saved.
+STEP, CHORES = 0.2, 10.0
+# Compaction leaves a week of changes alone, so that a reader which lags gets each of them.
+_TOPIC_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": 7 * 86_400_000}
+
+
+class Session:
+    """See the module."""
+
+    def __init__(self, steps: Steps, db: Connection) -> None:
+        """Create it; sends no request yet."""
+        self.steps = steps
+        self.db = db
+        self.runner = steps.runner
+        self.name = steps.runner.name
+        self.tables: dict[str, Table] = {}
+        self.reads: dict[str, Read] = {}
+        self._compared_at = monotonic()
+        # Whether a read can go on without waiting for the stream or the database.
+        self._has_work = False
+
+    def close(self) -> None:
+        """Delete the files of the reads."""
+        for read in self.reads.values():
+            read.file.close()
+
+    def run(self) -> None:
+        """Take over the state, and follow the stream until the goal is reached."""
+        runner = self.runner
+        self.steps.commit()
+        self.steps.log.settle(runner.job.state_topic)
+        runner.note_id_saved()
+        end_other_backends(self.db)
+        source.free_slot(self.db, self.name)
+        if not self.steps.lsn:
+            self._create_slot()
+        self._follow_move()
+        self._check_slot()
+        self._compare()
+        runner.note_begun()
+        if runner.until is not None and runner.goal is None:
+            runner.goal = source.flushed_end(self.db)
+        while not self._has_ended():
+            try:
+                self._follow()
+            except Doubt as doubt:
+                self.steps.abort()
+                for read in self.reads.values():
+                    read.file.rollback()
+                for table in doubt.tables:
+                    self._start_read(table)
+                self.steps.commit()
+        self.steps.log.settle_all()
+        runner.measure(self.db)
+
+    def _has_ended(self) -> bool:
+        return self.runner.goal is not None and self.steps.lsn >= self.runner.goal and not self.reads
+
+    def _create_slot(self) -> None:
+        """Create the publication and then the slot, which fails on changes from before its publication."""
+        self._published_tables()
+        if source.slot(self.db, self.name) is None:
+            self.db.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", [self.name])
+        if (slot := source.slot(self.db, self.name)) is not None:
+            self.steps.lsn = slot.confirmed or 0
+        self.steps.commit()
+
+    def _check_slot(self) -> None:
+        slot = self.runner.measure(self.db)
+        if slot is None or not slot.is_here:
+            raise self.runner.lost(f"the database has no slot {self.name}")
+        if slot.is_lost:
+            raise self.runner.lost(f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)")
+        if slot.confirmed is None or slot.confirmed > self.steps.lsn:
+            raise self.runner.lost(f"slot {self.name} is ahead of its state, so changes are missing from its topics")
+        if slot.current < self.steps.lsn:
+            raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
+
+    def _follow_move(self) -> None:
+        """Note the ids that the topics have in this cluster. After a failover, all tables must be read.
+
+        The state may then be older than the slot, and each topic may be ahead of the state or behind it. The changes
+        that the slot still has continue whatever rows the topic has.
+        """
+        steps, client = self.steps, self.runner.client
+        state_topic = self.runner.job.state_topic
+        lineage = lineage_of_topic(client, state_topic)
+        failed_over = state_topic if lineage.has_failed_over(steps.state_topic_id) else None
+        steps.state_topic_id = lineage.saved_id
+        tables = [it for it in catalog.describe_all(self.db, self.runner.spec) if it.title in steps.tables]
+        for table in tables:
+            saved = steps.tables[table.title]
+            if topics.exists(client, table.topic):
+                lineage = lineage_of_topic(client, table.topic)
+                if lineage.continues(saved["topic_id"]):
+                    failed_over = table.topic if lineage.has_failed_over(saved["topic_id"]) else failed_over
+                    saved["topic_id"] = lineage.saved_id
+        slot = source.slot(self.db, self.name)
+        if failed_over is None or slot is None or slot.confirmed is None:
+            return
+        self.runner.warn_of_failover(failed_over)
+        steps.lsn = slot.confirmed
+        for saved in steps.tables.values():
+            saved["lsn"] = slot.confirmed
+            saved["reading"] = True
+        for table in tables:
+            saved = steps.tables[table.title]
+            # The topic may be before or after a change of the keys' spelling, on the other side than the state.
+            if saved["respelled"] or saved["spelling"] != table.spelling:
+                saved["spelling"] = None
+
+    def _published_tables(self) -> list[Table]:
+        """Return the tables, once the publication has all their changes."""
+        db, spec = self.db, self.runner.spec
+        tables = catalog.describe_all(db, spec)
+        if spec.publication is None:
+            options = source.publication(db, self.name)
+            is_whole = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
+            if self.steps.lsn and not is_whole:
+                raise self.runner.lost(f"publication {self.name} was dropped or altered")
+            if statements := source.statements_to_publish(db, self.name, tables):
+                # This commit fails if another run has taken over, whose tables may be others.
+                self.steps.commit()
+                for statement in statements:
+                    db.execute(statement)
+                tables = catalog.describe_all(db, spec)
+        source.check_published(db, spec, tables)
+        return tables
+
+    def _compare(self) -> bool:
+        """Compare the catalog and the topics with the state. Return whether the stream must be started again."""
+        steps = self.steps
+        self.runner.ownership.check_topic()
+        earlier = set(self.tables)
+        self.tables = {table.title: table for table in self._published_tables()}
+        starts_again = earlier != set(self.tables)
+        for title in steps.tables.keys() - self.tables.keys():
+            self._end_read(title)
+            del steps.tables[title]
+        for title, table in self.tables.items():
+            self._warn_of_omissions(table)
+            has_same_rows = title in steps.tables and steps.follow_shape(table)
+            if not self._has_same_topic(table):
+                self._add(table)
+            elif title in self.reads:
+                self.reads[title].review(table)
+                continue
+            elif has_same_rows and not steps.tables[title]["reading"]:
+                continue
+            self._start_read(table)
+            starts_again = True
+        steps.commit()
+        self._compared_at = monotonic()
+        return starts_again
+
+    def _warn_of_omissions(self, table: Table) -> None:
+        log_once = self.runner.log_once
+        unsent = [
+            it.name for it in columns_of(table.shape, "unsent") if table.chosen is None or it.name in table.chosen
+        ]
+        if unsent:
+            sentence = f"leaves out {', '.join(unsent)} of {table.title}"
+            reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
+            log_once(sentence, f"{sentence}, because {reason}")
+        if table.children:
+            captured = {it.oid for it in self.tables.values()}
+            if children := [name for oid, name in table.children.items() if oid not in captured]:
+                sentence = f"leaves out the rows of {', '.join(children)}, which inherit from {table.title}"
+                log_once(sentence, f"{sentence}: add these child tables to tables=")
+
+    def _has_same_topic(self, table: Table) -> bool:
+        """Create the topic of a table unless it exists, and return whether it is the one that the state describes."""
+        client = self.runner.client
+        if not topics.exists(client, table.topic):
+            self.steps.log.forget(table.topic)
+            self.steps.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
+        if (saved := self.steps.tables.get(table.title)) is None:
+            return False
+        scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
+        return saved["topic_id"] is None or saved["topic_id"].rpartition("/")[2] == topic_id(scan)
+
+    def _add(self, table: Table) -> None:
+        """Put a table into the state, for a topic of which nothing is known."""
+        steps, client = self.steps, self.runner.client
+        self._end_read(table.title)
+        steps.log.forget(table.topic)
+        ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.runner.pause)
+        steps.tables[table.title] = SavedTable(
+            oid=table.oid,
+            key=table.key,
+            topic_id=lineage_of_topic(client, table.topic).saved_id,
+            ends={},
+            lsn=max((saved["lsn"] for saved in steps.tables.values()), default=steps.lsn),
+            shape=table.shape,
+            reading=True,
+            # An empty topic has no key of another spelling.
+            spelling=None if any(ends.values()) else table.spelling,
+            respelled=False,
+        )
+
+    def _start_read(self, table: Table) -> None:
+        saved = self.steps.tables[table.title]
+        saved["reading"] = True
+        saved["shape"] = table.shape
+        self.tables[table.title] = table
+        self.reads[table.title] = Read(self.steps, self.db, table)
+
+    def _end_read(self, title: str) -> None:
+        if (read := self.reads.pop(title, None)) is not None:
+            read.file.close()
+
+    def _advance_reads(self) -> None:
+        """Give the reads their turn. Loads come first, because the slot cannot advance until they have ended."""
+        deadline = monotonic() + STEP
+        self._has_work = False
+        for title, read in sorted(self.reads.items(), key=lambda it: it[1].is_loaded):
+            while not self._has_work and read.advance():
+                self.runner.pause(0)
+                self._has_work = monotonic() >= deadline
+            if not self.steps.tables[title]["reading"]:
+                self._end_read(title)
+        self.runner.report(waits_for=next((it.waits_for for it in self.reads.values() if it.waits_for), None))
+
+    def _follow(self) -> None:
+        """Follow one stream from the lowest LSN, until the goal is reached or another stream is needed."""
+        runner, steps = self.runner, self.steps
+        # A small topic is loaded at once, so that its table need not stand still.
+        self._advance_reads()
+        standing = {title: read for title, read in self.reads.items() if not read.can_follow}
+        followed = [table for title, table in self.tables.items() if title not in standing]
+        source.free_slot(self.db, self.name)
+        self._check_slot()
+        with runner.connect(replication="database") as db:
+            stream = replication.Stream(db, self.name, runner.spec.publication_name, steps.lsn)
+            # The server would skip to the slot's LSN without a word, if another reader had just advanced it.
+            self._check_slot()
+            decoder = Decoder(steps, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
+            while not self._has_ended():
+                self._step(decoder)
+                if monotonic() >= self._compared_at + CHORES and self._compare():
+                    return
+                if self.reads:
+                    self._advance_reads()
+                if standing and all(read.is_loaded for read in standing.values()):
+                    return
+
+    def _step(self, decoder: Decoder) -> None:
+        """Decode whole transactions until it is time for a commit or for the reads, and commit what needs it."""
+        steps, runner = self.steps, self.runner
+        awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal]
+        marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
+        due_at = (monotonic() if self._has_work else steps.saved_at) + STEP
+        while True:
+            runner.pause(0)
+            is_due = monotonic() >= due_at
+            is_hurried = self._has_work and decoder.origin is None
+            has_read = decoder.read(0 if is_hurried else STEP / 2, stops_at_commit=is_due)
+            if decoder.origin is None:
+                is_at_mark = bool(marks) and decoder.position >= min(marks)
+                if is_due or is_at_mark or (is_hurried and not has_read):
+                    break
+        is_wanted = is_at_mark or decoder.is_urgent or monotonic() >= self._compared_at + CHORES
+        if decoder.has_changes or (is_wanted and decoder.position > decoder.committed):
+            decoder.commit()

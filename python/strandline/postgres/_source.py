@@ -1,0 +1,132 @@
+"""The server, the publication and the slot of a capture."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from strandline.postgres._catalog import GENERATED, refusal
+from strandline.postgres._database import one, quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline.postgres._catalog import Table
+    from strandline.postgres._database import Connection
+    from strandline.postgres._specs import CaptureSpec
+
+_SLOT = """
+SELECT (confirmed_flush_lsn - '0/0')::bigint, wal_status = 'lost', database IS NOT DISTINCT FROM current_database(),
+    (pg_current_wal_lsn() - '0/0')::bigint, greatest(pg_current_wal_lsn() - restart_lsn, 0)::bigint
+FROM pg_replication_slots WHERE slot_name = $1"""
+_PUBLISHED = """
+SELECT prrelid::bigint, prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+WHERE pubname = $1"""
+_WRITERS = """
+SELECT virtualtransaction, pid FROM pg_locks
+WHERE mode = 'RowExclusiveLock' AND granted AND relation::bigint = ANY ($1::bigint[])
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+
+
+class Slot(NamedTuple):
+    """A replication slot. `current` is the server's LSN, and `held` the bytes of WAL that the slot keeps."""
+
+    confirmed: int | None
+    is_lost: bool | None
+    is_here: bool
+    current: int
+    held: int
+
+
+def check_server(db: Connection, spec: CaptureSpec) -> None:
+    """Refuse a server or a role that cannot have the publication and the slot."""
+    if db.info.server_version < 140000:
+        raise refusal(spec, f"the server is PostgreSQL {db.info.server_version // 10000}: it must be 14 or later")
+    query = """
+        SELECT current_setting('wal_level'), pg_is_in_recovery(), oid::regrole::text, rolreplication OR rolsuper
+            OR EXISTS (SELECT FROM pg_roles r WHERE r.rolname = 'rds_replication' AND pg_has_role(r.oid, 'USAGE'))
+        FROM pg_roles WHERE rolname = current_user"""
+    [(level, is_standby, role, replicates)] = db.execute(query).fetchall()
+    if level != "logical":
+        raise refusal(spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server")
+    if not replicates:
+        raise refusal(spec, f"its role may not replicate: run ALTER ROLE {role} REPLICATION")
+    if is_standby:
+        raise refusal(spec, "the server is a standby: connect to the primary")
+
+
+def check_room(db: Connection, spec: CaptureSpec) -> None:
+    """Refuse to begin if the publication or the slot could not be created."""
+    if spec.publication is None and not one(db, "SELECT has_database_privilege(current_database(), 'CREATE')"):
+        statement = f"GRANT CREATE ON DATABASE {quoted(db.info.dbname)} TO {quoted(db.info.user)}"
+        advice = f"run {statement}, or name one that exists with publication="
+        raise refusal(spec, f"its role may not create a publication: {advice}")
+    if one(db, "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots") < 1:
+        raise refusal(spec, "it needs a free replication slot: raise max_replication_slots, and restart the server")
+
+
+def publication(db: Connection, name: str) -> dict[str, Any] | None:
+    """Return the options of a publication, if it exists."""
+    found: dict[str, Any] | None = one(db, "SELECT to_jsonb(p) FROM pg_publication p WHERE pubname = $1", name)
+    return found
+
+
+def has_all_changes(options: dict[str, Any]) -> bool:
+    """Return whether a publication has all kinds of changes."""
+    return all(options[f"pub{it}"] for it in ("insert", "update", "delete", "truncate"))
+
+
+def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) -> None:
+    """Refuse a publication that lacks changes of these tables."""
+    name = spec.publication_name
+    if (options := publication(db, name)) is None:
+        statement = f"CREATE PUBLICATION {quoted(name)} FOR TABLE {', '.join(table.sql for table in tables)}"
+        raise refusal(spec, f"the database has no publication {name}: run {statement}")
+    if not has_all_changes(options):
+        statement = f"ALTER PUBLICATION {quoted(name)} SET (publish = 'insert, update, delete, truncate')"
+        raise refusal(spec, f"publication {name} lacks a kind of change: run {statement}")
+    for table in tables:
+        if table.unpublished is not None:
+            raise refusal(spec, f"publication {name} {table.unpublished}")
+
+
+def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) -> list[str]:
+    """Return the statements that give the capture's own publication exactly these tables.
+
+    Each has one table, so none holds a lock while it waits for another. A column list would make updates fail.
+    """
+    alter = f"ALTER PUBLICATION {quoted(name)}"
+    options = publication(db, name)
+    statements = []
+    if options is None:
+        generated = ", publish_generated_columns = stored" if db.info.server_version >= GENERATED else ""
+        statements.append(f"CREATE PUBLICATION {quoted(name)} WITH (publish_via_partition_root = true{generated})")
+    elif not options["pubviaroot"] and any(table.is_partitioned for table in tables):
+        statements.append(f"{alter} SET (publish_via_partition_root = true)")
+    published: dict[int, str] = dict(db.execute(_PUBLISHED, [name]).fetchall())
+    kept = {table.oid for table in tables if table.oid in published and table.unpublished is None}
+    statements += [f"{alter} DROP TABLE ONLY {sql}" for oid, sql in published.items() if oid not in kept]
+    statements += [f"{alter} ADD TABLE {table.sql}" for table in tables if table.oid not in kept]
+    return statements
+
+
+def slot(db: Connection, name: str) -> Slot | None:
+    """Return a slot of the server, if it exists."""
+    row = db.execute(_SLOT, [name]).fetchone()
+    return None if row is None else Slot(*row)
+
+
+def free_slot(db: Connection, name: str) -> None:
+    """End the backend that has a slot, and wait until it is gone."""
+    db.execute("SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots WHERE slot_name = $1", [name])
+
+
+def flushed_end(db: Connection) -> int:
+    """Return an LSN after all commits so far, also asynchronous ones, which the stream is sure to reach."""
+    with db.transaction():
+        db.execute("SET LOCAL synchronous_commit = local")
+        return int(one(db, "SELECT pg_logical_emit_message(true, 'strandline', ''::text) - '0/0'"))
+
+
+def writers(db: Connection, table: Table) -> dict[str, int | None]:
+    """Return the backend of each transaction that has written a table and has not ended. A prepared one has none."""
+    return dict(db.execute(_WRITERS, [table.oids]).fetchall())

@@ -1,0 +1,97 @@
+"""Writes the events of a capture and its state, in one Kafka transaction for each step."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs.display import newest_rows
+from strandline._jobs.log import RefusedRow
+from strandline._sql.capture_state import CaptureState, saved_tables
+from strandline.errors import PipelineError
+
+if TYPE_CHECKING:
+    from strandline._jobs.log import StateLog
+    from strandline.postgres._capture import CaptureRunner
+    from strandline.postgres._catalog import Table
+
+
+class Steps:
+    """The state of one attempt, with the changes of its open step."""
+
+    def __init__(self, runner: CaptureRunner, log: StateLog[CaptureState], state: CaptureState) -> None:
+        """Continue a state."""
+        self.runner = runner
+        self.log = log
+        self.tables = saved_tables(state)
+        # The lowest LSN of the tables in the last state.
+        self.lsn = state.get("lsn", 0)
+        self.state_topic_id = state.get("topic_id")
+        self.saved_at = monotonic()
+        # When the open step began, and how many records it has.
+        self.began_at: float | None = None
+        self._count = 0
+
+    def send(self, table: Table, records: pa.Table | None) -> None:
+        """Write keys and values within the open step."""
+        runner = self.runner
+        runner.pause(0)
+        if records is None or not records.num_rows:
+            return
+        self.began_at = self.began_at or monotonic()
+        try:
+            self.log.send_rows(table.topic, records, key="key", value="value")
+        except RefusedRow as refused:
+            error = refused.__cause__
+            key = records["key"].cast(pa.binary())[refused.row].as_py().decode(errors="replace")
+            problem = f"was refused: {error}"
+            if isinstance(error, errors.MessageTooLargeError):
+                advice = f"raise max_request_size of the client, and max.message.bytes of topic {table.topic}"
+                problem = f"is too large: {advice}"
+            event = f"the event for key {key:.200} of table {table.title}"
+            raise PipelineError(f"{runner.title} has stopped, because {event} {problem}") from error
+        ends = self.log.written_ends(table.topic)
+        self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
+        self._count += records.num_rows
+        runner.count(read=records.num_rows)
+        runner.newest = newest_rows(records)
+
+    def commit(self) -> None:
+        """Write the state, and commit the step."""
+        runner = self.runner
+        self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
+        state = CaptureState(run=runner.id, lsn=self.lsn, tables=self.tables, publication=runner.spec.publication)
+        if self.state_topic_id is not None:
+            state["topic_id"] = self.state_topic_id
+        self.log.commit(state)
+        runner.saved = self.lsn
+        runner.count(written=self._count)
+        self.saved_at = monotonic()
+        self.began_at = None
+        self._count = 0
+
+    def abort(self) -> None:
+        """Drop the events of the open step, and go back to the last state."""
+        self.log.abort()
+        state = self.runner.ownership.load(self.log)
+        self.tables = saved_tables(state or {})
+        self.runner.count(read=-self._count)
+        self.began_at = None
+        self._count = 0
+
+    def follow_shape(self, table: Table) -> bool:
+        """Note the shape of a table if its rows are the same with it, and return whether they are."""
+        saved = self.tables[table.title]
+        if saved["oid"] != table.oid:
+            raise self.runner.lost(f"table {table.title} was replaced by another one")
+        if saved["key"] != table.key:
+            raise self.runner.lost(f"the primary key of table {table.title} has changed")
+        if not table.has_rows_of(saved["shape"]):
+            return False
+        saved["shape"] = table.shape
+        if not saved["reading"]:
+            saved["spelling"] = table.spelling
+        return True

@@ -1,0 +1,165 @@
+"""The table of a sink: its columns, and the statements that write rows to it.
+
+Rows go in by COPY as CSV, so the server parses each text. Upserts go through a temporary table, in which the server
+compares the keys. So do the rows of a table with a `timestamp`, whose own parser would drop an offset.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+import psycopg
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+
+from strandline._sql.capture_state import TIMESTAMP
+from strandline.errors import PipelineError
+from strandline.postgres._database import one, quoted, table_name
+
+if TYPE_CHECKING:
+    from strandline.postgres._database import Connection
+    from strandline.postgres._specs import SinkSpec
+
+_STAGE = "pg_temp.strandline_stage"
+_COPIED_ROWS = 16_384
+# A TRUNCATE of the temporary table costs about as much as passing over so many dead rows for some writes.
+STALE_ROWS = 2000
+
+# A domain is resolved to its base type, because a delete leaves nulls in the other columns of the temporary table.
+_COLUMNS = """
+WITH RECURSIVE typed AS (
+    SELECT attnum, atttypid AS type, atttypmod AS modifier FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0
+    UNION ALL
+    SELECT attnum, typbasetype, typtypmod FROM typed JOIN pg_type t ON t.oid = type AND typtype = 'd')
+SELECT attname, type::bigint,
+    format_type(CASE type WHEN 1114 THEN 1184 ELSE type END, modifier)
+        || CASE attcollation WHEN 0 THEN '' ELSE ' COLLATE ' || attcollation::regcollation END,
+    typcategory = 'A', attgenerated <> '', attidentity = 'a'
+FROM typed JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type AND typtype <> 'd'
+WHERE attrelid = $1::oid AND NOT attisdropped ORDER BY attnum"""
+_UNIQUE = """
+SELECT array(
+    SELECT attname::text FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (indkey[:indnkeyatts - 1]))
+FROM pg_index
+WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL"""
+
+
+class Column(NamedTuple):
+    """A column of the table. `staged` is its type in the temporary table."""
+
+    name: str
+    type: int
+    staged: str
+    is_array: bool
+    is_generated: bool
+    is_always_identity: bool
+
+
+@dataclass(frozen=True)
+class Target:
+    """A table as the catalog describes it. `written` has the columns that get values."""
+
+    oid: int
+    schema: str
+    name: str
+    columns: list[Column]
+    written: list[Column]
+    key: list[str]
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether rows go through the temporary table."""
+        return bool(self.key) or any(column.type == TIMESTAMP for column in self.written)
+
+
+def oid_of(db: Connection, table: str) -> int | None:
+    """Return the id of a table, which changes if the table is created again."""
+    oid: int | None = one(db, "SELECT to_regclass($1)::oid::bigint", table_name(table))
+    return oid
+
+
+def describe(db: Connection, spec: SinkSpec) -> Target | None:
+    """Return the table of a sink, if it exists. Refuse one that does not fit the arguments."""
+    if (oid := oid_of(db, spec.table)) is None:
+        return None
+    query = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $1::oid"
+    [(schema, name)] = db.execute(query, [oid]).fetchall()
+    columns = [Column(*row) for row in db.execute(_COLUMNS, [oid])]
+    writable = [column.name for column in columns if not column.is_generated]
+    problem = f"sink {spec.name!r} cannot write table {spec.table}"
+    if missing := [it for it in [*(spec.columns or ()), *spec.key] if it not in writable]:
+        raise PipelineError(f"{problem}: {missing[0]!r} is none of the columns that take values: {', '.join(writable)}")
+    if spec.key and {*spec.key} not in [{*names} for (names,) in db.execute(_UNIQUE, [oid])]:
+        statement = f"CREATE UNIQUE INDEX ON {quoted(schema, name)} ({', '.join(map(quoted, spec.key))})"
+        raise PipelineError(f"{problem}: key= must match a unique index that is not deferrable. Run {statement}")
+    written = [column for column in columns if column.name in (spec.columns or writable)]
+    return Target(oid, schema, name, columns, written, spec.key)
+
+
+def create_stage(db: Connection, target: Target) -> None:
+    """Create the temporary table for these columns, if they need it."""
+    if target.is_staged:
+        columns = ", ".join(f"c{at} {column.staged}" for at, column in enumerate(target.written))
+        db.execute(f"DROP TABLE IF EXISTS {_STAGE}")
+        db.execute(f"CREATE TABLE {_STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
+
+
+def truncate_stage(db: Connection, target: Target) -> None:
+    """Free the temporary table of the rows of earlier writes in the same transaction."""
+    if target.is_staged:
+        db.execute(f"TRUNCATE {_STAGE}")
+
+
+def _copy(db: Connection, destination: str, rows: pa.Table) -> None:
+    # Each text is quoted, so only a null is an empty field.
+    options = pyarrow.csv.WriteOptions(include_header=False)
+    with db.cursor().copy(f"COPY {destination} FROM STDIN (FORMAT csv)") as copy:
+        for batch in rows.to_batches(_COPIED_ROWS):
+            text = pa.BufferOutputStream()
+            pyarrow.csv.write_csv(batch, text, options)
+            copy.write(memoryview(text.getvalue()))
+
+
+def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: bool) -> psycopg.Error | None:
+    """Write all rows or none under a savepoint, and return the error if one of them does not fit.
+
+    The rows have the columns `c0`, `c1` and so on, `deleted` and `turn`, which is their order. The search for a row
+    that does not fit makes many small writes, so each has as few messages as it can.
+    """
+    staged = [f"c{at}" for at in range(len(target.written))]
+    try:
+        db.execute("SAVEPOINT part")
+        statements = []
+        if target.is_staged:
+            _copy(db, _STAGE, rows.select([*staged, "deleted", "turn"]))
+            statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
+            statements += [] if is_last else [f"DELETE FROM {_STAGE}"]
+        else:
+            names = ", ".join(quoted(column.name) for column in target.written)
+            _copy(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
+        db.execute("; ".join([*statements, "RELEASE part"]))
+    except psycopg.Error as error:
+        if not (error.sqlstate or "").startswith(("22", "23")):
+            raise
+        db.execute("ROLLBACK TO part; RELEASE part")
+        return error
+    return None
+
+
+def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
+    """Return the statements that apply the rows of the temporary table."""
+    table, names = quoted(target.schema, target.name), ", ".join(quoted(column.name) for column in target.written)
+    staged = {column.name: f"c{at}" for at, column in enumerate(target.written)}
+    insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
+    if not target.key:
+        return [f"{insert} {_STAGE}"]
+    keys = ", ".join(staged[name] for name in target.key)
+    last = f"(SELECT DISTINCT ON ({keys}) * FROM {_STAGE} ORDER BY {keys}, turn DESC) s"
+    matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
+    deletes = [f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}"] if has_deletes else []
+    others = [quoted(it.name) for it in target.written if it.name not in target.key and not it.is_always_identity]
+    action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in others) if others else "NOTHING"
+    conflict = f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
+    return [*deletes, f"{insert} {last} WHERE NOT deleted ORDER BY turn {conflict}"]

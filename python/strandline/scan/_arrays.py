@@ -1,0 +1,89 @@
+"""Replaces the parts of Arrow's columns that a library cannot use, at any depth."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import TRUE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+_WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
+
+
+def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
+    """Return whether a type, or one within it, passes the test."""
+    parts = (
+        [kind.value_type] if pa.types.is_dictionary(kind) else [kind.field(at).type for at in range(kind.num_fields)]
+    )
+    return test(kind) or any(has(part, test) for part in parts)
+
+
+def parts_of(structs: pa.StructArray) -> list[pa.Array]:
+    """Return the fields of structs as `flatten` does, which aborts the process if one of them is a union."""
+    unions = [pa.types.is_union(it.type) for it in structs.type]
+    if not any(unions):
+        return [*structs.flatten()]
+    return [structs.field(at) if is_union else pc.struct_field(structs, [at]) for at, is_union in enumerate(unions)]
+
+
+def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
+    """Return a table with `change` applied to the arrays whose type passes the test."""
+
+    def within(array: pa.Array) -> pa.Array:
+        kind = array.type
+        if test(kind) or not has(kind, test):
+            return change(array) if test(kind) else array
+        if pa.types.is_dictionary(kind):
+            return pa.DictionaryArray.from_arrays(array.indices, within(array.dictionary), ordered=kind.ordered)
+        mask = array.is_null()
+        if pa.types.is_struct(kind):
+            return pa.StructArray.from_arrays([*map(within, parts_of(array))], [it.name for it in kind], mask=mask)
+        if pa.types.is_fixed_size_list(kind):
+            return within(array.cast(pa.list_(kind.value_field)))
+        # The offsets of a slice cannot be combined with a mask, so they are copied.
+        ends = pc.add(array.offsets, pa.scalar(0, array.offsets.type))
+        if pa.types.is_map(kind):
+            return pa.MapArray.from_arrays(ends, within(array.keys), within(array.items), mask=mask)
+        return type(array).from_arrays(ends, within(array.values), mask=mask)
+
+    for at, field in enumerate(data.schema):
+        if has(field.type, test):
+            column = pa.chunked_array([*map(within, data[at].chunks or [pa.nulls(0, field.type)])])
+            data = data.set_column(at, field.with_type(column.type), column)
+    return data
+
+
+def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the paths of each two fields whose names differ only in case, which DuckDB ignores."""
+    seen: dict[str, str] = {}
+    for it in fields:
+        if (first := seen.setdefault(it.name.lower(), it.name)) != it.name:
+            yield path + first, path + it.name
+        yield from alike_names(map(it.type.field, range(it.type.num_fields)), f"{path}{it.name}.")
+
+
+def is_view(kind: pa.DataType) -> bool:
+    """Return whether a type is a view of texts or bytes."""
+    return kind in _WITHOUT_VIEWS
+
+
+def without_views(table: pa.Table) -> pa.Table:
+    """Return a table without views, for which pyarrow lacks many functions."""
+    return replaced(table, is_view, lambda array: array.cast(_WITHOUT_VIEWS[array.type]))
+
+
+def for_parquet(table: pa.Table) -> pa.Table:
+    """Return a table without views, and with the text `{}` for structs without fields, which Parquet lacks."""
+    return replaced(
+        without_views(table), lambda it: it == pa.struct([]), lambda it: pc.if_else(it.is_valid(), "{}", None)
+    )
+
+
+def row_numbers(count: int) -> pa.Array:
+    """Return the numbers from 0 to before `count`. pyarrow has `arange` only from version 21 on."""
+    return pc.indices_nonzero(pa.repeat(TRUE, count)).cast(pa.int64())

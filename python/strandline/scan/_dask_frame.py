@@ -1,0 +1,76 @@
+"""The splits of a scan as the partitions of a Dask frame.
+
+Dask shuffles partitions as Arrow tables, whose metadata has the name of each column's type. pandas cannot parse
+its own names for lists, structs and decimals, so Dask's two conversions are extended for these columns.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+import dask
+import dask.dataframe
+import pandas as pd
+import pyarrow as pa
+from dask.dataframe.dispatch import from_pyarrow_table_dispatch, to_pyarrow_table_dispatch
+
+from strandline.scan._arrays import replaced, without_views
+from strandline.scan._for_pandas import to_frame, with_exact_cells
+
+if TYPE_CHECKING:
+    from strandline.scan import Scan
+
+_TO_ARROW = to_pyarrow_table_dispatch.dispatch(pd.DataFrame)
+_FROM_ARROW = from_pyarrow_table_dispatch.dispatch(pd.DataFrame)
+
+
+def of(parts: list[Scan]) -> Any:
+    """Return the frame. Its columns have Arrow's types, because Dask would convert lists, structs and bytes to text."""
+    meta = _frame(pa.Table.from_batches([], parts[0].schema))
+    with dask.config.set({"dataframe.convert-string": False}):
+        return dask.dataframe.from_map(_read, parts, meta=meta, label=f"strandline-{parts[0].topic}")
+
+
+def _read(part: Scan, columns: list[str]) -> pd.DataFrame:
+    """Read a split. Dask passes the `columns` that it needs; if they had a default, it would not pass an empty list."""
+    # Without a column, a frame would have no rows either.
+    chosen = part if columns == part.columns else part.select(columns or part.columns[:1])
+    return _frame(chosen.to_pyarrow())[columns]
+
+
+def _frame(table: pa.Table) -> pd.DataFrame:
+    """Convert a table. Dask cannot sort Arrow's dictionaries, and cannot use its timestamps as an index."""
+    table = replaced(without_views(table), pa.types.is_dictionary, lambda array: array.dictionary_decode())
+    frame = to_frame(table, types_mapper=lambda kind: None if pa.types.is_timestamp(kind) else pd.ArrowDtype(kind))
+    return with_exact_cells(frame)
+
+
+@cache
+def _is_unparsable(name: str) -> bool:
+    with suppress(TypeError, ValueError, NotImplementedError):
+        pd.api.types.pandas_dtype(name)
+        return False
+    return name.endswith("[pyarrow]")
+
+
+def _to_arrow(frame: pd.DataFrame, **options: Any) -> pa.Table:
+    table = _TO_ARROW(frame, **options)
+    metadata = table.schema.pandas_metadata
+    columns = [column for column in (metadata or {}).get("columns", ()) if _is_unparsable(column["numpy_type"])]
+    for column in columns:
+        column["numpy_type"] = "object"
+    return (
+        table.replace_schema_metadata({**table.schema.metadata, b"pandas": json.dumps(metadata)}) if columns else table
+    )
+
+
+def _from_arrow(meta: pd.DataFrame, table: pa.Table, **options: Any) -> Any:
+    own = {it.pyarrow_dtype: it for it in meta.dtypes if isinstance(it, pd.ArrowDtype) and _is_unparsable(str(it))}
+    return _FROM_ARROW(meta, table, **({"types_mapper": own.get} if own else {}) | options)
+
+
+to_pyarrow_table_dispatch.register(pd.DataFrame, _to_arrow)
+from_pyarrow_table_dispatch.register(pd.DataFrame, _from_arrow)

@@ -1,0 +1,60 @@
+"""A scan as a `polars.LazyFrame`: columns, offsets, partitions, times and the number of rows are pushed down."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import polars as pl
+from polars.io.plugins import register_io_source
+
+from strandline.scan import _reading as reading
+from strandline.scan._bounds import narrow, of_polars
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._base.progress import Progress
+    from strandline._strandline import NativeScan
+
+
+def scan_polars(scan: NativeScan) -> pl.LazyFrame:
+    """Wrap a scan."""
+
+    def read(
+        with_columns: list[str] | None, predicate: pl.Expr | None, n_rows: int | None, batch_size: int | None
+    ) -> Iterator[pl.DataFrame]:
+        wanted = scan
+        # polars passes both only if the limit comes before the filter.
+        if n_rows is not None:
+            wanted = wanted.limit(n_rows)
+        elif predicate is not None:
+            wanted = narrow(wanted, of_polars(predicate))
+        if with_columns is not None:
+            looked_at = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
+            wanted = reading.only(wanted, looked_at)
+        for frame in frames(wanted):
+            if predicate is not None:
+                frame = frame.filter(predicate)
+            if with_columns is not None:
+                frame = frame.select(with_columns)
+            yield frame
+
+    return register_io_source(read, schema=_empty(scan).schema, validate_schema=True)
+
+
+def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
+    """Read the whole scan."""
+    scan, batches = reading.whole(scan, True, progress)
+    read = [pl.DataFrame(batch) for batch in batches]
+    return pl.concat(read, rechunk=False) if read else _empty(scan)
+
+
+def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
+    """Read batch by batch: polars would read a whole stream, and memory use must stay bounded."""
+    for batch in reading.complete(scan, True):
+        yield pl.DataFrame(batch)
+
+
+def _empty(scan: NativeScan) -> pl.DataFrame:
+    """Return a frame with the scan's schema and without rows."""
+    return pl.DataFrame(reading.Exported(scan.limit(0), True))

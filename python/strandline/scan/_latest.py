@@ -1,0 +1,72 @@
+"""`Topic.latest`: finds the offset of the last record of each key, and returns a scan of those offsets."""
+
+from __future__ import annotations
+
+import warnings
+from typing import TYPE_CHECKING, Any
+
+from strandline._strandline import Topic
+from strandline.errors import KafkaError
+from strandline.scan import _cleared as cleared
+
+if TYPE_CHECKING:
+    from strandline._strandline import DataDirTopic, NativeScan
+    from strandline.scan import Scan
+
+# The options of a scan that decide which records count. The others describe the columns of the result.
+_OF_RECORDS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict")
+
+
+def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
+    """Return a scan of records that are fixed already, with the formats and columns of these options."""
+    start: Any = records
+    return topic.scan(start, **options)
+
+
+def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, Any] | None) -> Scan:
+    """Return the scan of the last record of each key before a time in milliseconds."""
+    options = dict(options or {})
+    of_records = {name: options.pop(name) for name in _OF_RECORDS if name in options}
+    records = topic.scan(**of_records)._native
+    is_whole = of_records.get("start") in (None, "earliest")
+    return shaped(topic, select(topic, records, as_of, is_whole=is_whole), **options)
+
+
+def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool) -> NativeScan:
+    """Return the last of these records for each key. With `is_whole`, they are meant to be the whole history."""
+    selected, may_lack_history = records.last_records(as_of)
+    if is_whole:
+        _warn_of_deleted(topic, records)
+    if may_lack_history:
+        warnings.warn(
+            f"compaction has removed records of topic {records.topic}, so a key that was written again since as_of may "
+            "be missing, or have an older value: min.compaction.lag.ms keeps the history for that long",
+            stacklevel=3,
+        )
+    return selected
+
+
+def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
+    cut = [(partition, start) for partition, start, _ in records.ranges if start > 0]
+    if cut and isinstance(topic, Topic):
+        on_purpose = cleared.offsets(topic, records)
+        cut = [(partition, start) for partition, start in cut if start > on_purpose.get(partition, 0)]
+    if cut and _may_have_retention(topic):
+        warnings.warn(
+            f"retention or DeleteRecords has deleted the records of {records.topic}-{cut[0][0]} before offset "
+            f"{cut[0][1]}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
+            stacklevel=4,
+        )
+
+
+def _may_have_retention(topic: Topic | DataDirTopic) -> bool:
+    """Return whether a topic may lose records by itself. Otherwise they were deleted on purpose."""
+    if not isinstance(topic, Topic):
+        return True
+    try:
+        configs = {name: entry.value for name, entry in topic.configs().items()}
+    except KafkaError:
+        # A reader needs no permission for the configs.
+        return True
+    is_unlimited = configs.get("retention.ms") == configs.get("retention.bytes") == "-1"
+    return "delete" in (configs.get("cleanup.policy") or "delete") and not is_unlimited

@@ -1,0 +1,108 @@
+"""Parquet files: `Scan.write_parquet`.
+
+A Parquet file is valid as soon as its footer is written, even if rows are missing. So a file gets its name only when
+all rows are in it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from strandline._base.arguments import convert
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._base.progress import Progress
+    from strandline._strandline import NativeScan
+
+
+def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
+    """Write a scan to a file, and return the number of rows."""
+    filesystem = options.pop("filesystem", None)
+    elsewhere = filesystem is not None or hasattr(where, "write")
+    if not elsewhere:
+        where = convert.path("path", where)
+        elsewhere = "://" in where
+    with _copied(where, filesystem) if elsewhere else _when_complete(Path(where)) as file:
+        rows = _write(scan, file, progress, options, whole=True)
+        if rows is None:
+            rows = _write(scan.widened(), file, progress, options, whole=False)
+        assert rows is not None
+        return rows
+
+
+def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, Any], *, whole: bool) -> int | None:
+    """Write a scan's batches; return `None` if its columns do not fit all values."""
+    import pyarrow as pa
+    from pyarrow import parquet
+
+    from strandline._base.progress import reported
+    from strandline.scan import _reading as reading
+    from strandline.scan._arrays import for_parquet
+
+    rows = 0
+    batches = scan.batches(False, whole=whole)
+    schema = for_parquet(pa.Table.from_batches([], reading.schema(scan))).schema
+    with parquet.ParquetWriter(file, schema, **options) as writer:
+        for batch in reported(batches, progress, scan.topic):
+            made = for_parquet(pa.Table.from_batches([pa.record_batch(batch)]))
+            writer.write_table(made)
+            rows += made.num_rows
+    return None if batches.outgrown else rows
+
+
+@contextmanager
+def _copied(where: Any, filesystem: Any) -> Iterator[Path]:
+    """Yield a local file that is copied at the end of the block: to an open file, or to another file system."""
+    from pyarrow import fs
+
+    with tempfile.TemporaryDirectory(prefix="strandline-") as folder:
+        part = Path(folder) / "part.parquet"
+        yield part
+        with part.open("rb") as source:
+            if hasattr(where, "write"):
+                shutil.copyfileobj(source, where)
+                return
+            path = os.fspath(where)
+            if filesystem is None:
+                filesystem, path = fs.FileSystem.from_uri(path)
+            elif not isinstance(filesystem, fs.FileSystem):
+                filesystem = fs.PyFileSystem(fs.FSSpecHandler(filesystem))
+            with filesystem.open_output_stream(path) as target:
+                shutil.copyfileobj(source, target)
+
+
+@contextmanager
+def _when_complete(target: Path) -> Iterator[Path]:
+    """Yield a file next to `target` that replaces it at the end of the block, and is deleted if the block fails."""
+    if target.exists() and not target.is_file():
+        # A device or a pipe: there is no file to replace.
+        yield target
+        return
+    # If the target is a symbolic link, replace the file, not the link.
+    target = target.resolve()
+    handle, name = tempfile.mkstemp(prefix=f".{target.name}.", suffix=".part", dir=target.parent)
+    os.close(handle)
+    part = Path(name)
+    try:
+        yield part
+        _like(target, part)
+        part.replace(target)
+    finally:
+        part.unlink(missing_ok=True)
+
+
+def _like(target: Path, part: Path) -> None:
+    """Give a new file the permissions of the file that it replaces, or the default permissions."""
+    if target.exists():
+        part.chmod(target.stat().st_mode & 0o7777)
+    else:
+        mask = os.umask(0o022)
+        os.umask(mask)
+        part.chmod(0o666 & ~mask)

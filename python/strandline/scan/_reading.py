@@ -1,0 +1,131 @@
+"""Reads the native part of a scan: as batches, whole, or as objects of pyarrow."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from strandline._base.optional import needs
+from strandline._base.progress import Progress, reported
+from strandline.errors import InvalidRecordError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    import pyarrow
+
+    from strandline._strandline import NativeBatch, NativeScan
+
+# The largest scan that is read once more to fix its types for queries.
+_CHECKED_BYTES = 256 << 20
+
+
+def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
+    """Read batch by batch; with `views`, bytes have view types unless the scan has another layout."""
+    return reported(scan.batches(views), progress, scan.topic)
+
+
+def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
+    """Read the whole scan; return the scan with columns that fit every value, and its batches."""
+    reader = scan.batches(views, whole=True)
+    read = list(reported(reader, progress, scan.topic))
+    if not reader.outgrown:
+        return scan, read
+    del read
+    scan = scan.widened()
+    return scan, list(batches(scan, views, progress))
+
+
+def fixed(scan: NativeScan) -> NativeScan:
+    """Return the scan with columns that fit every value, so that each part of it has the same ones."""
+    if not scan.is_inferred:
+        return scan
+    reader = scan.batches(True, whole=True)
+    try:
+        deque(reader, maxlen=0)
+    except InvalidRecordError:
+        # The part that has this record reports it.
+        return scan.widened()
+    return scan.widened() if reader.outgrown else scan
+
+
+def for_queries(scan: NativeScan) -> NativeScan:
+    """Return the scan for a library that needs the types before it reads: they fit every value, unless it is large."""
+    return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
+
+
+def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None]:
+    """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
+    if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
+        return scan, None
+    module = needs("pyarrow", "sql")
+    reader, held, size = scan.batches(False, whole=True), [], 0
+    for batch in map(module.record_batch, reader):
+        size += batch.get_total_buffer_size()
+        held.append(batch)
+        if size > _CHECKED_BYTES:
+            held.clear()
+    if reader.outgrown:
+        return scan.widened(), None
+    return scan, module.Table.from_batches(held, schema(scan)) if size <= _CHECKED_BYTES else None
+
+
+def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
+    """Read batch by batch for a query, whose result would not show that a valid value has become null."""
+    reader = scan.batches(views)
+    for batch in reader:
+        if reader.has_lost_values:
+            raise ValueError(
+                f"a value of topic {scan.topic} does not fit the type that was inferred from other records, and the "
+                "scan is too large to check in advance: give a schema with a type for all values"
+            )
+        yield batch
+
+
+def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
+    """Return the scan with those of its columns that have these names."""
+    chosen = [name for name, _ in scan.columns if name in names]
+    # A scan of chosen columns does not warn about fields without a column.
+    return scan if len(chosen) == len(scan.columns) else scan.select(chosen)
+
+
+def for_names(scan: NativeScan, wanted: Collection[str] | None) -> NativeScan:
+    """Return the scan with the columns that have these names in SQL, in lower case, but at least one. `None` is all."""
+    names = [name for name, _ in scan.columns]
+    # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
+    if wanted is None or len({name.lower() for name in names}) < len(names):
+        return scan
+    return only(scan, [name for name in names if name.lower() in wanted] or names[:1])
+
+
+def schema(scan: NativeScan, views: bool = False) -> pyarrow.Schema:
+    """Return the schema of the batches."""
+    found: pyarrow.Schema = needs("pyarrow", "Scan.schema").schema(Exported(scan, views))
+    return found
+
+
+def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.Table:
+    """Read the whole scan into a table."""
+    module = needs("pyarrow", "Scan.to_pyarrow")
+    scan, read = whole(scan, views, progress)
+    made: pyarrow.Table = module.Table.from_batches(map(module.record_batch, read), schema(scan, views))
+    return made
+
+
+class Exported:
+    """A scan for libraries with Arrow's PyCapsule interface."""
+
+    __slots__ = ("_scan", "_views")
+
+    def __init__(self, scan: NativeScan, views: bool) -> None:
+        """Wrap a scan; with `views`, bytes have view types unless the scan has another layout."""
+        self._scan = scan
+        self._views = views
+
+    def __arrow_c_schema__(self) -> object:
+        """Return the schema in a capsule."""
+        return self._scan.schema(self._views)
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return the rows in a capsule."""
+        return self._scan.stream(requested_schema, self._views)

@@ -1,0 +1,158 @@
+"""A topic as a Python data source of Spark 4, for `read` and `readStream`.
+
+Spark pickles these objects and calls them in several processes, so they keep only the options. Offsets of a stream are
+JSON in Spark's checkpoint: `{"topic_id": ID, "0": OFFSET, ...}`.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import re
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStreamReader, InputPartition
+from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
+
+import strandline as sl
+from strandline._base.arguments import convert
+from strandline.scan import _reading as reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+_OF_SCAN = ("key_format", "value_format", "errors", "isolation_level")
+_OPTIONS = ("bootstrap_servers", "config", "schema_registry", "topic", "start", "end", "splits", *_OF_SCAN)
+_OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
+
+
+@functools.cache
+def _client(servers: str | None, config: str | None, registry: str | None) -> sl.Client:
+    return sl.connect(servers, config=config, schema_registry=registry)
+
+
+class _Request:
+    """The checked options."""
+
+    def __init__(self, options: Mapping[str, str]) -> None:
+        self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): it for name, it in options.items()}
+        for alias in {"subscribe", "path"} & self.options.keys():
+            self.options["topic"] = self.options.pop(alias)
+        for name, other in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
+            if other in self.options:
+                given = {name: self.options.get(name), other: self.options.pop(other)}
+                self.options[name] = str(convert.either(**given))
+        if unknown := [name for name in self.options if name not in _OPTIONS]:
+            raise ValueError(
+                f"{unknown[0]} is no option: they are {', '.join(_OPTIONS)}. Spark shows options in plans and logs, "
+                "so settings of the client belong in a properties file, whose path is the option config"
+            )
+        if re.search(r"://[^/]*@", self.options.get("schema_registry", "")):
+            raise ValueError("schema_registry has a password, which Spark would show: put it into the file config")
+        if "topic" not in self.options:
+            raise ValueError('there is no topic: name it with .option("topic", NAME) or .load(NAME)')
+
+    @property
+    def topic(self) -> sl.Topic:
+        client = _client(*map(self.options.get, ("bootstrap_servers", "config", "schema_registry")))
+        return client.topic(self.options["topic"])
+
+    def position(self, name: str, default: str) -> Any:
+        """Return `start` or `end`; offsets are JSON."""
+        text = self.options.get(name, default)
+        return json.loads(text) if text.isdigit() or text.startswith(("{", "[")) else text
+
+    def scan(self, start: Any, end: Any, schema: pa.Schema | None = None, **more: Any) -> sl.Scan:
+        """Return a scan. With Spark's schema, fields of JSON values are not inferred again."""
+        options: dict[str, Any] = {name: self.options[name] for name in _OF_SCAN if name in self.options}
+        if schema is not None and options.get("value_format") == "json":
+            own = (*_OF_RECORDS, "error") if options.get("errors") == "column" else _OF_RECORDS
+            fields = [it.with_name(_field_name(it.name, own)) for it in schema if it.name not in own]
+            options["schema"] = pa.schema(fields)
+        return self.topic.scan(start, end, **options, **more)
+
+    def partitions(self, scan: sl.Scan) -> list[Any]:
+        count = int(self.options["splits"]) if "splits" in self.options else None
+        return [InputPartition(part) for part in scan._parts(count)]
+
+
+def _field_name(column: str, own: tuple[str, ...]) -> str:
+    """Return the name of a column's field. It has a prefix only if a column of the record has that name."""
+    short = column.removeprefix("value.")
+    return short if short in own else column
+
+
+class _Reader:
+    def __init__(self, request: _Request, schema: Any) -> None:
+        self.request, self.schema = request, to_arrow_schema(schema, timezone="UTC")
+
+    def read(self, partition: Any) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a split in Spark's types. A field that no schema of these records has is null."""
+        part: sl.Scan = partition.value
+        for batch in part.to_batches():
+            known = set(batch.schema.names)
+            columns = [
+                batch[it.name].cast(it.type) if it.name in known else pa.nulls(batch.num_rows, it.type)
+                for it in self.schema
+            ]
+            yield pa.RecordBatch.from_arrays(columns, schema=self.schema)
+
+
+class _BatchReader(_Reader, DataSourceReader):  # type: ignore[misc]
+    def partitions(self) -> list[Any]:
+        start, end = self.request.position("start", "earliest"), self.request.position("end", "latest")
+        return self.request.partitions(self.request.scan(start, end, self.schema))
+
+
+class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
+    def _offsets(self, position: Any) -> dict[str, Any]:
+        isolation: Any = self.request.options.get("isolation_level", "read_committed")
+        scan = self.request.topic.scan(position, columns=["offset"], isolation_level=isolation)
+        offsets = {str(partition): start for partition, (start, _) in scan.ranges.items()}
+        return {"topic_id": scan._native.state()["topic_id"], **offsets}
+
+    def initialOffset(self) -> dict[str, Any]:  # noqa: N802
+        return self._offsets(self.request.position("start", "latest"))
+
+    def latestOffset(self) -> dict[str, Any]:  # noqa: N802
+        return self._offsets("latest")
+
+    def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[Any]:
+        first, last = ({int(key): at for key, at in it.items() if key != "topic_id"} for it in (start, end))
+        scan = self.request.scan(first, last, self.schema, partitions=sorted(last), strict=True)
+        is_cut = any(scan.ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
+        if is_cut or start["topic_id"] != scan._native.state()["topic_id"]:
+            raise ValueError(
+                f"topic {scan.topic} lacks the offsets of the checkpoint, because it was created again or restored: "
+                "start the query with a new checkpoint"
+            )
+        return self.request.partitions(scan)
+
+    def commit(self, end: dict[str, Any]) -> None:
+        """Do nothing: the checkpoint has the offsets."""
+
+
+class TopicDataSource(DataSource):  # type: ignore[misc]
+    """The format "strandline"."""
+
+    @classmethod
+    def name(cls) -> str:
+        """Return the name of the format."""
+        return "strandline"
+
+    def schema(self) -> Any:
+        """Return columns that fit all present records of the topic."""
+        scan = _Request(self.options).scan("earliest", "latest")
+        return from_arrow_schema(reading.schema(reading.fixed(scan._native)))
+
+    def reader(self, schema: Any) -> Any:
+        """Return the reader of `spark.read`."""
+        return _BatchReader(_Request(self.options), schema)
+
+    def streamReader(self, schema: Any) -> Any:  # noqa: N802
+        """Return the reader of `spark.readStream`."""
+        request = _Request(self.options)
+        if "end" in request.options:
+            raise ValueError("a stream has no end: leave out this option, or use spark.read")
+        return _StreamReader(request, schema)

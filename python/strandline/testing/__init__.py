@@ -1,0 +1,556 @@
+"""Clusters, topics and reports for tests: the base of the pytest plugin.
+
+The plugin itself is `pytest_strandline`, which pytest finds by itself; it loads this module when a test first uses a
+cluster. This module does not depend on pytest, so it can serve other test runners as well.
+
+>>> from strandline.testing import ClusterSpec, Clusters, TopicFactory
+>>> with Clusters() as clusters:
+...     cluster = clusters.get(ClusterSpec())
+...     topic = TopicFactory(cluster, "test_prices[UA]")()
+...     with cluster.producer() as producer:
+...         _ = producer.send(topic, key="UA", value="119.00")
+...     print(topic, [message.value for message in topic.messages()])
+test_prices-UA [b'119.00']
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import itertools
+import logging
+import operator
+import re
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+
+from strandline._base.arguments import convert
+from strandline._base.clock import monotonic
+from strandline._base.system import locked
+from strandline._strandline import Client, Cluster, Message, Topic
+from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
+from strandline.testing._container import KafkaContainer, RedpandaContainer
+from strandline.testing._seeds import fill
+
+if TYPE_CHECKING:
+    from types import TracebackType
+
+    from typing_extensions import Self
+
+    from strandline.types import Acl
+    from strandline.typing import Duration
+
+# Kafka allows topic names of up to 249 characters; the rest is for the suffixes that make them unique.
+_NAME = 200
+# How long a report may read, in seconds, and how much of it is shown.
+_PATIENCE = 5.0
+_RECORDS = 20
+_TOPICS = 10
+_WIDTH = 80
+
+
+@dataclass(frozen=True)
+class ClusterSpec:
+    """The configuration of a test's cluster; tests with equal specs share one cluster."""
+
+    config: tuple[tuple[str, Any], ...] = ()
+    """The broker's keys, by Kafka's dotted names."""
+    clock: Literal["system", "manual"] = "system"
+    """The machine's clock, or a manual clock that the test advances."""
+    tls: bool = False
+    """Whether connections use TLS."""
+    users: tuple[tuple[str, str], ...] = ()
+    """The users with their passwords; without any, clients need not log in."""
+    acls: tuple[Acl, ...] | None = None
+    """What the users may do; without it, everything."""
+    seed: Callable[[Cluster], object] | None = None
+    """Fills the cluster. It is called once, and each test gets a copy of the result."""
+    brokers: int = 1
+    """The number of brokers."""
+
+    def start(self, from_snapshot: Path | None = None) -> Cluster:
+        """Start a cluster with this configuration, and with a schema registry; the seed is not called.
+
+        Parameters
+        ----------
+        from_snapshot : Path, optional
+            A snapshot with which the cluster begins.
+        """
+        return Cluster(
+            from_snapshot=from_snapshot,
+            brokers=self.brokers,
+            config=dict(self.config),
+            clock=self.clock,
+            tls=self.tls,
+            users=dict(self.users),
+            acls=self.acls,
+            schema_registry=True,
+        )
+
+    def but(
+        self,
+        config: Mapping[str, Any],
+        clock: Literal["system", "manual"] | None = None,
+        tls: bool | None = None,
+        users: Mapping[str, str] | None = None,
+        acls: Iterable[Acl] | None = None,
+        seed: Callable[[Cluster], object] | None = None,
+        brokers: int | None = None,
+    ) -> ClusterSpec:
+        """Return a spec that differs in some keys, and in the other parameters that are given.
+
+        Parameters
+        ----------
+        config : dict
+            The broker's keys that differ, by Kafka's dotted names.
+        clock : {"system", "manual"}, optional
+            By default the clock of this spec.
+        tls : bool, optional
+            Whether connections use TLS, by default as in this spec.
+        users : dict, optional
+            The users with their passwords, by default those of this spec.
+        acls : list of Acl, optional
+            What the users may do, by default as in this spec.
+        seed : callable, optional
+            Fills the cluster, by default as in this spec.
+        brokers : int, optional
+            The number of brokers, by default as in this spec.
+        """
+        return ClusterSpec(
+            tuple(sorted({**dict(self.config), **config}.items())),
+            clock or self.clock,
+            self.tls if tls is None else tls,
+            self.users if users is None else tuple(sorted(users.items())),
+            self.acls if acls is None else tuple(acls),
+            seed or self.seed,
+            self.brokers if brokers is None else brokers,
+        )
+
+
+def _is_open(cluster: Cluster) -> bool:
+    try:
+        cluster.admin()
+    except ClosedError:
+        return False
+    return True
+
+
+def _is_down(cluster: Cluster | Client) -> bool:
+    """Return whether no broker runs. Only a cluster in this process can know that without waiting."""
+    return isinstance(cluster, Cluster) and all(broker.state != "running" for broker in cluster.brokers)
+
+
+class Clusters:
+    """The clusters of one test run: each is started on first use, and `close()` stops all.
+
+    Parameters
+    ----------
+    shared : Path, optional
+        A folder that several processes share, so that each seed is called only once for all of them.
+    """
+
+    def __init__(self, shared: Path | None = None) -> None:
+        """Create an empty set of clusters."""
+        self._running: list[tuple[ClusterSpec, Cluster]] = []
+        self._shared = shared
+        # A cluster that is healed with the others, and that its owner closes.
+        self._watched: list[Cluster] = []
+
+    def _watch(self, cluster: Cluster) -> None:
+        self._watched = [cluster]
+
+    def _all(self) -> list[Cluster]:
+        return [*self._watched, *(cluster for _, cluster in self._running)]
+
+    def running(self, spec: ClusterSpec) -> Cluster | None:
+        """Return the cluster of a spec, or `None` if it was not started or is closed.
+
+        Parameters
+        ----------
+        spec : ClusterSpec
+            The configuration of the cluster.
+        """
+        return next((cluster for known, cluster in self._running if known == spec and _is_open(cluster)), None)
+
+    def get(self, spec: ClusterSpec) -> Cluster:
+        """Return the cluster of a spec, and start it if necessary.
+
+        Parameters
+        ----------
+        spec : ClusterSpec
+            The configuration of the cluster.
+        """
+        cluster = self.running(spec)
+        if cluster is None:
+            cluster = spec.start()
+            self._running.append((spec, cluster))
+        return cluster
+
+    def copy(self, spec: ClusterSpec, name: str | None = None) -> Cluster:
+        """Return a new copy of the cluster that the seed of a spec has filled; the caller closes it.
+
+        Parameters
+        ----------
+        spec : ClusterSpec
+            The configuration of the cluster, with a seed.
+        name : str, optional
+            What the processes that share a folder call this seed. The default is the name of its function, which
+            does not tell apart the seeds from one factory. A seed without any name is called once in each process.
+        """
+        seeded = self.running(spec)
+        if seeded is None:
+            seeded = self._seeded(spec, name)
+            self._running.append((spec, seeded))
+        return seeded.fork()
+
+    def _seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
+        assert spec.seed is not None
+        if name is None and inspect.isfunction(spec.seed):
+            name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
+        if self._shared is None or name is None:
+            cluster = spec.start()
+            try:
+                fill(cluster, spec.seed)
+            except BaseException:
+                cluster.close()
+                raise
+            return cluster
+        # The first process fills a cluster, and the others wait for its snapshot.
+        text = f"{name} {replace(spec, seed=None)}"
+        snapshot = self._shared / hashlib.sha256(text.encode()).hexdigest()[:16]
+        self._shared.mkdir(parents=True, exist_ok=True)
+        with locked(snapshot.with_suffix(".lock")):
+            if not snapshot.exists():
+                with spec.start() as cluster:
+                    fill(cluster, spec.seed)
+                    cluster.snapshot(snapshot)
+        return spec.start(from_snapshot=snapshot)
+
+    def stop(self, spec: ClusterSpec) -> None:
+        """Stop the cluster of a spec, if it was started.
+
+        Parameters
+        ----------
+        spec : ClusterSpec
+            The configuration of the cluster.
+        """
+        cluster = self.running(spec)
+        if cluster is not None:
+            self._running.remove((spec, cluster))
+            cluster.close()
+
+    def are_up(self) -> bool:
+        """Return whether all brokers of the open clusters run, and none is paused."""
+        for cluster in self._all():
+            with suppress(ClosedError):
+                # This raises for a closed cluster, whose brokers count as stopped.
+                cluster.admin()
+                if any(broker.state != "running" for broker in cluster.brokers):
+                    return False
+        return True
+
+    def heal(self) -> None:
+        """End the faults of all open clusters, and wait for the brokers that were down."""
+        were_up = self.are_up()
+        for cluster in self._all():
+            with suppress(ClosedError):
+                cluster.heal()
+                if not were_up:
+                    cluster.wait_healthy()
+
+    def close(self) -> None:
+        """Stop all clusters."""
+        while self._running:
+            self._running.pop()[1].close()
+
+    def __enter__(self) -> Self:
+        """Return the object itself."""
+        return self
+
+    def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None:
+        """Stop all clusters."""
+        self.close()
+
+
+class KafkaTopic(str):
+    """A topic that was created for one test; a `str` with its name, so that every Kafka client accepts it.
+
+    Parameters
+    ----------
+    name : str
+        The name of an existing topic.
+    cluster : Cluster
+        The cluster of the topic.
+    """
+
+    __slots__ = ("_cluster",)
+    _cluster: Cluster
+
+    def __new__(cls, name: str, cluster: Cluster) -> Self:
+        """Create the object for an existing topic of a cluster."""
+        topic = super().__new__(cls, name)
+        topic._cluster = cluster
+        return topic
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster of the topic."""
+        return self._cluster
+
+    @property
+    def name(self) -> str:
+        """The name as a plain `str`."""
+        return str(self)
+
+    @property
+    def topic(self) -> Topic:
+        """The `Topic` object: its partitions, offsets and configs, and `scan()`."""
+        return self.cluster.topic(self.name)
+
+    def messages(
+        self,
+        count: int | None = None,
+        timeout: Duration = 10.0,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
+    ) -> list[Message]:
+        """Read all records of the topic, in the order of its partitions and offsets.
+
+        Parameters
+        ----------
+        count : int, optional
+            First wait until the topic has at least this many records. By default it does not wait.
+        timeout : float, str or timedelta, default 10.0
+            How long to wait for them, in seconds.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            By default, as for a consumer, the records of open and aborted transactions are included, and a warning is
+            logged if there is one.
+
+        Raises
+        ------
+        AssertionError
+            If there are fewer records after `timeout`; it shows those that have arrived.
+        """
+        __tracebackhide__ = True
+        timeout = convert.seconds("timeout", timeout)
+        wanted, until = operator.index(count or 0), monotonic() + timeout
+        if wanted < 0:
+            raise ValueError(f"count is {wanted}: it must be at least 0")
+        if _is_down(self.cluster):
+            try:
+                self.cluster.wait_healthy(timeout)
+            except TimeoutError:
+                raise AssertionError(f"no broker ran within {timeout} s, so {self.name} cannot be read") from None
+        found = self._read(isolation_level)
+        if len(found) < wanted:
+            level = isolation_level or "read_uncommitted"
+            with self.cluster.consumer(self.name, start="earliest", isolation_level=level) as consumer:
+                arrived = 0
+                while arrived < wanted and (left := until - monotonic()) > 0:
+                    arrived += len(consumer.poll(timeout=left))
+            found = self._read(isolation_level)
+        if isolation_level is None and found and self.cluster.admin().list_transactions():
+            committed = {(message.partition, message.offset) for message in self._read("read_committed")}
+            if others := [message for message in found if (message.partition, message.offset) not in committed]:
+                logging.getLogger("strandline").warning(
+                    "messages() returns %d record(s) of %s that a reader of committed records does not get, because a "
+                    "transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
+                    len(others),
+                    self.name,
+                )
+        if len(found) < wanted:
+            lines = "".join(f"\n  partition {message.partition}  {_line(message)}" for message in found[-_RECORDS:])
+            raise AssertionError(f"{len(found)} of {wanted} records arrived in {self.name} within {timeout} s{lines}")
+        return found
+
+    def _read(self, isolation_level: str | None) -> list[Message]:
+        if isolation_level in (None, "read_uncommitted"):
+            return _last_messages(self.cluster, self.name)
+        config = {"auto.offset.reset": "earliest", "isolation.level": isolation_level, "fetch.max.wait.ms": 10}
+        with self.cluster.consumer(self.name, stop_at_end=True, config=config) as consumer:
+            return sorted(consumer, key=lambda message: (message.partition, message.offset))
+
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        """Pickle only the name, because the cluster exists only in this process."""
+        return str, (self.name,)
+
+
+class TopicFactory:
+    """Creates the topics of one test, with unique names that contain the test's name.
+
+    Parameters
+    ----------
+    cluster : Cluster
+        The cluster of the topics.
+    test : str
+        The name of the test.
+    num_partitions : int, default 1
+        The number of partitions of a topic, unless the call has another.
+    config : dict, optional
+        Kafka's topic keys for all of the topics.
+    partitions : int, optional
+        Another name for `num_partitions`.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        test: str,
+        num_partitions: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        *,
+        partitions: int | None = None,
+    ) -> None:
+        """Create topics in this cluster for the test with this name."""
+        self.cluster = cluster
+        self.made: list[KafkaTopic] = []
+        self._base = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_NAME] or "test"
+        count = convert.either(num_partitions=num_partitions, partitions=partitions)
+        self._partitions = 1 if count is None else count
+        self._config = dict(config or {})
+
+    def __call__(
+        self,
+        suffix: str = "",
+        *,
+        num_partitions: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        partitions: int | None = None,
+    ) -> KafkaTopic:
+        """Create a topic.
+
+        Parameters
+        ----------
+        suffix : str, optional
+            Text at the end of the topic's name.
+        num_partitions : int, optional
+            By default the number that the factory has.
+        config : dict, optional
+            More topic keys, which override those of the factory.
+        partitions : int, optional
+            Another name for `num_partitions`.
+
+        Returns
+        -------
+        KafkaTopic
+        """
+        base = f"{self._base}-{suffix}" if suffix else self._base
+        count = convert.either(num_partitions=num_partitions, partitions=partitions)
+        count = self._partitions if count is None else count
+        config = {**self._config, **(config or {})}
+        for number in itertools.count(1):
+            name = base if number == 1 else f"{base}-{number}"
+            try:
+                self.cluster.create_topic(name, num_partitions=count, config=config)
+            except TopicAlreadyExistsError:
+                continue
+            break
+        topic = KafkaTopic(name, self.cluster)
+        self.made.append(topic)
+        return topic
+
+    def close(self) -> None:
+        """Delete the topics that were created and still exist."""
+        admin = self.cluster.admin()
+        there = set(admin.list_topics())
+        made = [topic.name for topic in self.made if topic in there]
+        self.made.clear()
+        if made:
+            admin.delete_topics(made)
+
+
+def _last_messages(
+    cluster: Cluster, topic: str, most: int | None = None, patience: float | None = None
+) -> list[Message]:
+    """Read the last records of each partition, or all of them, as a consumer sees them."""
+    known = cluster.topic(topic)
+    ends = known.latest_offsets()
+    ranges = {
+        (topic, index): (start if most is None else max(start, end - most), end)
+        for index, (start, end) in enumerate(zip(known.earliest_offsets(), ends, strict=True))
+        if start < end
+    }
+    found: list[Message] = []
+    if not ranges:
+        return found
+    until = None if patience is None else monotonic() + patience
+    with cluster.consumer() as consumer:
+        consumer.assign(list(ranges))
+        for partition, (start, _) in ranges.items():
+            consumer.seek(partition, start)
+        while any(consumer.position(partition) < end for partition, (_, end) in ranges.items()):
+            if until is not None and monotonic() > until:
+                break
+            found += consumer.poll(timeout=0.1)
+    here = [message for message in found if message.offset < ends[message.partition]]
+    return sorted(here, key=lambda message: (message.partition, message.offset))
+
+
+def report(cluster: Cluster, topics: Iterable[str]) -> str:
+    """Return a short report of topics: the last records of each partition.
+
+    Parameters
+    ----------
+    cluster : Cluster
+        The cluster of the topics.
+    topics : iterable of str
+        Their names.
+    """
+    names = list(dict.fromkeys(topics))
+    lines: list[str] = []
+    for name in names[:_TOPICS]:
+        try:
+            lines += _summary(cluster, name)
+        except KafkaError as error:
+            lines.append(f"{name}: could not be read: {error}")
+    if len(names) > _TOPICS:
+        lines.append(f"and {len(names) - _TOPICS} more topics: {', '.join(names[_TOPICS:])}"[: 2 * _WIDTH])
+    return "\n".join(lines)
+
+
+def _summary(cluster: Cluster, name: str) -> list[str]:
+    topic = cluster.topic(name)
+    ranges = enumerate(zip(topic.earliest_offsets(), topic.latest_offsets(), strict=True))
+    counts = list(cluster.admin().count_records({(name, partition): offsets for partition, offsets in ranges}).values())
+    count = sum(counts)
+    partitions = f"{len(counts)} partition{'' if len(counts) == 1 else 's'}"
+    lines = [f"{name}: {count:,} record{'' if count == 1 else 's'} in {partitions}"]
+    last: dict[int, list[Message]] = {}
+    for message in _last_messages(cluster, name, _RECORDS, _PATIENCE):
+        last.setdefault(message.partition, []).append(message)
+    for partition, messages in last.items():
+        shown = "" if len(messages) == counts[partition] else f", the last {len(messages)} of {counts[partition]:,}"
+        lines.append(f"  partition {partition}{shown}")
+        lines += [f"    {_line(message)}" for message in messages]
+    return lines
+
+
+def _line(message: Message) -> str:
+    moment = message.datetime
+    parts = [f"offset {message.offset}", f"{moment:%H:%M:%S}.{message.timestamp % 1000:03}" if moment else "no time"]
+    parts += [f"key={_short(message.key)}", f"value={_short(message.value)}"]
+    if message.headers:
+        parts.append("headers=" + _cut(", ".join(f"{key}={value!r}" for key, value in message.headers)))
+    return "  ".join(parts)
+
+
+def _short(value: bytes | None) -> str:
+    """Return bytes as text if they are valid text."""
+    if value is None:
+        return "None"
+    cut = value[: 4 * _WIDTH]
+    try:
+        text = cut.decode()
+    except UnicodeDecodeError:
+        text = ""
+    shown = repr(text if text.isprintable() and (text or not cut) else cut)
+    return _cut(shown) + (f" ({len(value):,} bytes)" if len(shown) > _WIDTH or len(cut) < len(value) else "")
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
+
+
+__all__ = ["ClusterSpec", "Clusters", "KafkaContainer", "KafkaTopic", "RedpandaContainer", "TopicFactory", "report"]

@@ -1,0 +1,229 @@
+"""Where the records of an input come from, and how they become rows."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from strandline._base.arrow import empty_table
+from strandline._jobs.origins import topic_id
+from strandline._sql.job_tables import quoted
+from strandline.errors import TopicAuthorizationFailedError
+from strandline.scan import Scan, _latest as latest, _reading as reading
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from strandline._sql.job_tables import Found
+    from strandline._strandline import NativeScan, Topic
+
+# The columns that an input adds for itself. Fields may begin with underscores, so the prefix is a control code.
+PARTITION, OFFSET, TIMESTAMP = (f"\x1f{name}" for name in ("partition", "offset", "timestamp"))
+_POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
+
+
+class Outgrown(Exception):
+    """A record does not fit the columns or the formats that earlier records have given."""
+
+
+class Source(ABC):
+    """The records of an input."""
+
+    def __init__(self, topic: Topic, *, is_keyed: bool) -> None:
+        """Create it. A keyed input has the last record of each key, and any other input has all records."""
+        self.topic = topic
+        self.is_keyed = is_keyed
+        # Whether no record has a value yet, so that the columns are not known.
+        self.lacks_values = False
+
+    @abstractmethod
+    def log(self) -> NativeScan:
+        """Return the committed records that exist now."""
+
+    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
+        """Return the records from the input's start on, and that start in milliseconds if it is a time."""
+        return log, None
+
+    @abstractmethod
+    def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
+        """Choose the columns and their types for these records. `wanted` has names in lower case; `None` means all."""
+
+    @abstractmethod
+    def widen(self, records: NativeScan) -> None:
+        """Choose types that fit every value of these records."""
+
+    @abstractmethod
+    def empty(self) -> pa.Table:
+        """Return the chosen columns, without rows."""
+
+    @abstractmethod
+    def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
+        """Yield a row for each record. Raises `Outgrown`."""
+
+    def select_list(self) -> str:
+        """Return the expressions that give the chosen columns their types in SQL."""
+        return "*"
+
+    def is_compacted(self) -> bool:
+        """Return whether the topic is known to be compacted."""
+        with suppress(TopicAuthorizationFailedError):
+            return "compact" in (self.topic.configs()["cleanup.policy"].value or "")
+        return False
+
+
+class TopicSource(Source):
+    """A topic, with the columns that `sql` gives it."""
+
+    def __init__(self, topic: Topic, start: Any, options: dict[str, Any], *, is_keyed: bool) -> None:
+        """Create it with the `ReadOptions` of the query."""
+        super().__init__(topic, is_keyed=is_keyed)
+        self._start = None if is_keyed else start
+        self._options = {"key_format": "auto", "value_format": "auto", **options}
+        self._partitions = self._options.pop("partitions", None)
+        # A start that is no time, as offsets, because "latest" would move with each step; and the id of their topic.
+        self._first_offsets: tuple[str, dict[int, int]] | None = None
+        self.shape: NativeScan
+        # "key" and "value", if they were only null, so that the format "auto" had nothing to choose by.
+        self._blank_parts: list[str] = []
+
+    def log(self) -> NativeScan:
+        """Return the committed records that exist now."""
+        return self.topic.scan(partitions=self._partitions, columns=["offset"])._native
+
+    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
+        """Return the records from the input's start on. A duration counts back from the time of this call."""
+        if self._start is None:
+            return log, None
+        if self._first_offsets is None:
+            scan = self.topic.scan(self._start, partitions=self._partitions, columns=["offset"])
+            if (since := scan._native.state()["times"][0]) is not None:
+                return log.since(since), since
+            self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan.ranges.items()}
+        return _from_offsets(log, *self._first_offsets), None
+
+    def _all_columns(self, records: NativeScan) -> NativeScan:
+        return latest.shaped(self.topic, records, **self._options)._native
+
+    def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
+        """Choose the formats and the columns as `sql` does."""
+        scan = self._all_columns(records)
+        self.shape = reading.for_names(scan, wanted)
+        key_format, value_format = scan.formats
+        has_key = any(content == "key" for _, content in self.shape.columns)
+        unknown = ["key"] * (has_key and key_format == "binary") + ["value"] * (value_format == "binary")
+        self._blank_parts = [part for part in unknown if not self._has_any(records, part)]
+        self.lacks_values = "value" in self._blank_parts
+
+    def _has_any(self, records: NativeScan, part: str) -> bool:
+        """Return whether a record has a key, or a value."""
+        batches = latest.shaped(self.topic, records, columns=[part]).to_batches()
+        return any(batch[part].null_count < batch.num_rows for batch in batches)
+
+    def widen(self, records: NativeScan) -> None:
+        """Choose types that fit every value of these records."""
+        if self.shape.is_inferred:
+            self.shape = self.shape.over(records, []).widened()
+
+    def empty(self) -> pa.Table:
+        """Return the chosen columns, without rows."""
+        schema = reading.schema(self._with_positions(self.shape))
+        return pa.Table.from_batches(
+            [self._named(pa.record_batch([pa.nulls(0, it.type) for it in schema], schema=schema))]
+        )
+
+    def _with_positions(self, records: NativeScan) -> NativeScan:
+        contents = {content for _, content in self.shape.columns}
+        missing = [(name, content) for content, name in _POSITIONS.items() if content not in contents]
+        return self.shape.over(records, [] if self.is_keyed else missing)
+
+    def _named(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """Add the positions that a batch has only as columns of the query, unless the input is keyed."""
+        for name, content in () if self.is_keyed else self.shape.columns:
+            if content in _POSITIONS:
+                batch = batch.append_column(_POSITIONS[content], batch[name])
+        return batch
+
+    def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
+        """Yield a row for each record; unless the input is keyed, with `PARTITION`, `OFFSET` and `TIMESTAMP`."""
+        if any(self._has_any(records, part) for part in self._blank_parts):
+            raise Outgrown
+        reader = self._with_positions(records).batches(False, whole=True)
+        for batch in reader:
+            yield self._named(pa.record_batch(batch))
+        if reader.outgrown:
+            raise Outgrown
+
+
+class ScanSource(TopicSource):
+    """The topic of a scan, with the columns and the start of that scan. Its end is ignored."""
+
+    def __init__(self, topic: Topic, scan: Scan) -> None:
+        """Create it. A scan from `Topic.latest` is keyed."""
+        state = scan._native.state()
+        has_all_partitions = len(scan.ranges) == len(topic.scan(columns=["offset"]).ranges)
+        options = {} if has_all_partitions else {"partitions": list(scan.ranges)}
+        super().__init__(topic, None, options, is_keyed=state["selection"] is not None)
+        self._scan = scan
+        self._since: int | None = state["times"][0]
+        self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan.ranges.items()}
+
+    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
+        """Return the records from the scan's start on."""
+        if self._since is not None:
+            return log.since(self._since), self._since
+        return log if self.is_keyed else _from_offsets(log, *self._scan_offsets), None
+
+    def _all_columns(self, records: NativeScan) -> NativeScan:
+        return self._scan._native.over(records, [])
+
+
+def _from_offsets(log: NativeScan, of_topic: str, firsts: dict[int, int]) -> NativeScan:
+    """Return the records from these offsets on. All records of another topic or of a later partition are new."""
+    if topic_id(Scan(log)) != of_topic:
+        return log
+    return log.within([(partition, firsts.get(partition, 0), end) for partition, _, end in log.ranges])
+
+
+class JobSource(Source):
+    """A table of another job: a view, or a table of a capture."""
+
+    def __init__(self, topic: Topic, found: Found) -> None:
+        """Create it for the table as the job's last state has it."""
+        super().__init__(topic, is_keyed=True)
+        # Replaced for each new state, together with the other tables of the job.
+        self.found = found
+        self._table = found.table
+        self._columns: list[str] = []
+
+    def log(self) -> NativeScan:
+        """Return the records up to the offsets of the job's state."""
+        return self.found.records
+
+    @property
+    def has_other_columns(self) -> bool:
+        """Whether the job's state has other columns than those that were chosen from."""
+        table = self.found.table
+        return (table.schema, table.sql_types) != (self._table.schema, self._table.sql_types)
+
+    def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
+        """Choose among the columns of the job's state."""
+        self._table = self.found.table
+        self._columns = self._table.columns(wanted)
+
+    def widen(self, records: NativeScan) -> None:
+        """Do nothing, because the job has declared the types."""
+
+    def empty(self) -> pa.Table:
+        """Return the chosen columns, without rows."""
+        return empty_table(self._table.schema).select(self._columns)
+
+    def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
+        """Yield a row for each record."""
+        yield from self.found.table.rows(self.topic, records, self._columns)
+
+    def select_list(self) -> str:
+        """Return the expressions that give the chosen columns their types in SQL."""
+        return f"{self._table.select_list(self._columns)}, {quoted(PARTITION)}, {quoted(OFFSET)}"

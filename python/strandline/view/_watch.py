@@ -1,0 +1,41 @@
+"""`strandline sql --watch`: the result of a query, again after each change. It writes nothing."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any
+
+from strandline._base.clock import monotonic
+from strandline._sql.job_tables import NotReady
+from strandline.view._live_query import LacksRecords, LiveQuery
+from strandline.view._pace import Pace
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import pyarrow as pa
+
+    from strandline.view._specs import QuerySpec
+
+# A person watches, so a query with `now()` runs this often, in seconds, unless it takes longer.
+_EVERY = 1.0
+
+
+def results_of(client: Any, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
+    """Yield the first `limit` rows of the result whenever they have changed."""
+    pace = Pace(_EVERY)
+    shown = None
+    with closing(LiveQuery(client, spec, [], time.sleep)) as query:
+        while True:
+            began = monotonic()
+            with suppress(LacksRecords, NotReady):
+                if query.poll() or pace.is_whole_due(began):
+                    query.update()
+                    query_began = monotonic()
+                    rows = query.whole().rows.slice(0, limit)
+                    pace.note_step(began, monotonic(), monotonic() - query_began)
+                    if shown is None or not rows.equals(shown):
+                        shown = rows
+                        yield rows
+            time.sleep(pace.rest(monotonic()))
