@@ -120,6 +120,7 @@ verify: $(TOOLS) ## check the format, lints, Python types, each set of features,
 	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
 	$(BIN)/ruff format --check $(EXAMPLES)
+	PYTHONPATH=python $(BIN)/lint-imports --no-cache
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	for features in '' --no-default-features; do \
 	  PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done

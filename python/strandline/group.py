@@ -133,10 +133,10 @@ class Group:
 
     def __repr__(self) -> str:
         """Show its state and its total lag."""
-        from strandline._base import html as _html
+        from strandline._base import html
 
         try:
-            return self._sentence(*_html.in_time(self._look))
+            return self._sentence(*html.in_time(self._look))
         except KafkaError as error:
             return f"Group '{self._group_id}': {error}"
 
@@ -158,6 +158,29 @@ class Group:
         return f"{sentence} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        """Show a group's committed offset, lag and member for each partition."""
+        from strandline._base.html import in_time, page
 
-        return _html.group_lag(self)
+        try:
+            described, lag, jobs = in_time(self._look)
+        except KafkaError as error:
+            return page(f"Group '{self.group_id}': {error}", (), ())
+        sentence = self._sentence(described, lag, jobs)
+        if jobs is not None:
+            counts = [
+                (*name, *_place(lag[name]), *("" if n is None else n for n in jobs[name][2:])) for name in sorted(jobs)
+            ]
+            return page(
+                sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts
+            )
+        members = described.members
+        readers = {name: member.client_id for member in members for name in member.assignment}
+        rows = [
+            (name.topic, name.partition, *_place(lag.get(name)), readers.get(name, ""))
+            for name in sorted({*lag, *readers})
+        ]
+        return page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
+
+
+def _place(lag: Lag | None) -> tuple[object, object, object]:
+    return ("", "", "") if lag is None else (lag.committed, lag.end, lag.records)

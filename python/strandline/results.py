@@ -79,7 +79,7 @@ class _Table(ABC, Generic[Row]):
         return preview.Cells(heads, rows[1:], self._sentence())
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline.scan import _html
 
         return _html.cells(self._cells)
 

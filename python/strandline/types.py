@@ -153,14 +153,14 @@ class TopicStatus(NamedTuple):
 
     def __repr__(self) -> str:
         """Show a summary, and the partitions as a table."""
-        from strandline._base import html as _html
+        from strandline._base import html
 
-        return _html.status_text(self)
+        return html.status_text(self)
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline._base import html
 
-        return _html.status(self)
+        return html.status(self)
 
 
 class Finding(NamedTuple):
@@ -193,9 +193,9 @@ class Diagnosis(NamedTuple):
         return "\n".join(map(str, self.findings))
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline._base import html
 
-        return _html.diagnosis(self)
+        return html.diagnosis(self)
 
 
 class Acl(NamedTuple):
@@ -312,9 +312,9 @@ class GroupDescription(NamedTuple):
     members: list[GroupMember]
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline._base import html
 
-        return _html.group(self)
+        return html.group(self)
 
 
 class Move(NamedTuple):

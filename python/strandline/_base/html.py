@@ -1,4 +1,4 @@
-"""HTML for notebooks: clusters, topics, scans, groups and messages as a sentence and a small table.
+"""HTML for notebooks: building blocks, and the displays of messages and admin results.
 
 All external data (names, keys and values) is escaped.
 """
@@ -14,17 +14,13 @@ from threading import Thread
 from typing import TYPE_CHECKING, Literal, TypeVar
 
 from strandline.errors import KafkaError, RequestTimedOutError
-from strandline.scan import _preview as preview
 
 if TYPE_CHECKING:
-    from strandline._strandline import Admin, Client, Cluster, Console, Message, NativeScan, Topic
-    from strandline.group import Group, Lag
+    from strandline._strandline import Console, Message
     from strandline.types import (
         Diagnosis,
         GroupDescription,
         PartitionStatus,
-        TimeSpan,
-        TopicDescription,
         TopicStatus,
     )
 
@@ -33,13 +29,9 @@ _T = TypeVar("_T")
 # How long a request for a notebook's output may take, in seconds.
 PATIENCE = 5.0
 # The largest number of rows in a table.
-_ROWS = 20
-# The number of rows that a topic or a scan shows of itself.
-_FIRST = 5
+MAX_ROWS = 20
 
 
-# The bars of a sparkline by height; an empty interval has none.
-_BARS = "▁▂▃▄▅▆▇█"
 # About how many bytes of a key or a value are shown.
 _BYTES = 200
 
@@ -64,16 +56,16 @@ def in_time(ask: Callable[[], _T]) -> _T:
     return answer.result()
 
 
-def _page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
+def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
     rows = list(rows)
     content = f"<div>{escape(sentence)}</div>" + (f"<div>{escape(note)}</div>" if note else "")
     if not rows:
         return content
-    more = f"<div>and {len(rows) - _ROWS:,} more</div>" if len(rows) > _ROWS else ""
-    return f"{content}{_table(heads, rows[:_ROWS])}{more}"
+    more = f"<div>and {len(rows) - MAX_ROWS:,} more</div>" if len(rows) > MAX_ROWS else ""
+    return f"{content}{table(heads, rows[:MAX_ROWS])}{more}"
 
 
-def _table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+def table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     lines = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
     lines += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
     return f"<table>{''.join(f'<tr>{row}</tr>' for row in lines)}</table>"
@@ -83,7 +75,7 @@ def _text(cell: object) -> str:
     return f"{cell:,}" if isinstance(cell, int) and not isinstance(cell, bool) else str(cell)
 
 
-def _size(size: int) -> str:
+def size_text(size: int) -> str:
     if size < 1000:
         return f"{size} bytes"
     value, unit = size / 1000, "kB"
@@ -94,118 +86,20 @@ def _size(size: int) -> str:
     return f"{value:.1f} {unit}"
 
 
-def sparkline(spans: Sequence[TimeSpan]) -> str:
-    """Draw the number of records over time, as a line of text between the first and the last time."""
-    if not spans:
-        return ""
-    most = max(span.records for span in spans) or 1
-    # Even the smallest number of records gets a visible bar.
-    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // most)] if span.records else " " for span in spans)
-    first, last = (f"{moment:%Y-%m-%d %H:%M:%S}" for moment in (spans[0].start, spans[-1].end))
-    return f"{first} |{''.join(bars)}| {last}"
-
-
-def cluster(cluster: Cluster | Client) -> str:
-    """Show a cluster's topics, with their partitions, records and sizes."""
-    try:
-        rows = in_time(lambda: _topics(cluster.admin()))
-    except KafkaError:
-        return _page(repr(cluster), (), ())
-    return _page(repr(cluster), ("topic", "partitions", "records", "size"), rows)
-
-
-def _topics(admin: Admin) -> list[tuple[object, ...]]:
-    topics = admin.describe_topics()
-    sizes = _sizes(admin, topics)
-    shown = topics[:_ROWS]
-    names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
-    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
-    counts: dict[str, int] = {}
-    for name, records in admin.count_records({name: (starts[name], end) for name, end in ends.items()}).items():
-        counts[name.topic] = counts.get(name.topic, 0) + records
-    rows: list[tuple[object, ...]] = [
-        (
-            topic.name,
-            len(topic.partitions),
-            counts.get(topic.name, 0),
-            _size(sum(sizes.get((topic.name, known.partition), 0) for known in topic.partitions)),
-        )
-        for topic in shown
-    ]
-    # The other topics are only counted.
-    return rows + [()] * (len(topics) - len(shown))
-
-
-def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int]:
-    """Return the size in bytes of each partition's leader replica."""
-    leaders = {(topic.name, known.partition): known.leader for topic in topics for known in topic.partitions}
-    return {
-        (replica.topic, replica.partition): replica.size
-        for log_dir in admin.describe_log_dirs()
-        for replica in log_dir.replicas
-        if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
-    }
-
-
-def topic(topic: Topic, admin: Admin) -> str:
-    """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
-    try:
-        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(topic.records_over_time(24))))
-    except KafkaError:
-        return _page(repr(topic), (), ())
-    partitions = _page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
-    return (
-        partitions + cells(lambda: preview.cells(topic.scan()._native, _FIRST))
-        if any(row[3] for row in rows)
-        else partitions
-    )
-
-
-def cells(read: Callable[[], preview.Cells]) -> str:
-    """Show rows below the types of their columns, or why they cannot be read."""
-    try:
-        heads, rows, note = in_time(read)
-    except (KafkaError, ImportError, ValueError) as error:
-        return f"<p>{escape(str(error))}</p>"
-    return _table(heads, rows) + (f"<p>{escape(note)}</p>" if note else "")
-
-
-def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
-    [described] = admin.describe_topics([topic.name])
-    starts, ends = topic.earliest_offsets(), topic.latest_offsets()
-    # Partitions may be added between the requests.
-    ranges = enumerate(zip(starts, ends, strict=False))
-    counted = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
-    counts = {name.partition: records for name, records in counted.items()}
-    sizes = _sizes(admin, [described])
-    return [
-        (
-            known.partition,
-            start,
-            end,
-            counts[known.partition],
-            _size(sizes.get((described.name, known.partition), 0)),
-            known.leader,
-            ", ".join(map(str, known.isr)),
-        )
-        for known, start, end in zip(described.partitions, starts, ends, strict=False)
-    ]
-
-
 _STATUS = ("partition", "leader", "epoch", "replicas", "in sync", "from", "to", "behind")
 
 
 def status(status: TopicStatus) -> str:
     """Show the replicas of each partition of a topic, and their lag."""
-    return _page(_status_sentence(status), _STATUS, map(_status_row, status.partitions))
+    return page(_status_sentence(status), _STATUS, map(_status_row, status.partitions))
 
 
 def status_text(status: TopicStatus) -> str:
     """Return the same table as lines of text."""
-    rows = [_STATUS, *(tuple(map(_text, _status_row(known))) for known in status.partitions[:_ROWS])]
+    rows = [_STATUS, *(tuple(map(_text, _status_row(known))) for known in status.partitions[:MAX_ROWS])]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    more = [f"and {len(status.partitions) - _ROWS:,} more"] if len(status.partitions) > _ROWS else []
+    more = [f"and {len(status.partitions) - MAX_ROWS:,} more"] if len(status.partitions) > MAX_ROWS else []
     return "\n  ".join([_status_sentence(status), *lines, *more])
 
 
@@ -247,18 +141,7 @@ def diagnosis(diagnosis: Diagnosis) -> str:
     """Show the findings about a cluster."""
     problems = sum(finding.severity == "problem" for finding in diagnosis.findings)
     sentence = f"{problems or 'No'} problem{'' if problems == 1 else 's'} found"
-    return _page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
-
-
-def scan(sentence: str, scan: NativeScan) -> str:
-    """Show the offsets of a scan in each partition, and its first rows."""
-    rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
-    return _page(sentence, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
-
-
-def records(scan: NativeScan, rows: int) -> str:
-    """Show the first rows of a scan."""
-    return cells(lambda: preview.cells(scan, rows))
+    return page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
 
 
 def group(group: GroupDescription) -> str:
@@ -269,31 +152,7 @@ def group(group: GroupDescription) -> str:
         (member.client_id, member.client_host, len(member.assignment), _partitions(member.assignment))
         for member in group.members
     ]
-    return _page(sentence, ("client", "host", "partitions", "which"), rows)
-
-
-def group_lag(group: Group) -> str:
-    """Show a group's committed offset, lag and member for each partition."""
-    try:
-        described, lag, jobs = in_time(group._look)
-    except KafkaError as error:
-        return _page(f"Group '{group.group_id}': {error}", (), ())
-    sentence = group._sentence(described, lag, jobs)
-    if jobs is not None:
-        counts = [
-            (*name, *_place(lag[name]), *("" if n is None else n for n in jobs[name][2:])) for name in sorted(jobs)
-        ]
-        return _page(sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
-    members = described.members
-    readers = {name: member.client_id for member in members for name in member.assignment}
-    rows = [
-        (name.topic, name.partition, *_place(lag.get(name)), readers.get(name, "")) for name in sorted({*lag, *readers})
-    ]
-    return _page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
-
-
-def _place(lag: Lag | None) -> tuple[object, object, object]:
-    return ("", "", "") if lag is None else (lag.committed, lag.end, lag.records)
+    return page(sentence, ("client", "host", "partitions", "which"), rows)
 
 
 def console(console: Console) -> str:
@@ -309,7 +168,7 @@ def message(message: Message) -> str:
     rows += _decoded(message)
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
     sentence = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
-    return _page(sentence, ("", ""), rows)
+    return page(sentence, ("", ""), rows)
 
 
 def _decoded(message: Message) -> list[tuple[str, str]]:
@@ -338,7 +197,7 @@ def _moment(message: Message) -> str:
 def _bytes(value: bytes | None) -> str:
     if value is None:
         return "null"
-    more = "" if len(value) <= _BYTES else f"... ({_size(len(value))})"
+    more = "" if len(value) <= _BYTES else f"... ({size_text(len(value))})"
     shown = value[:_BYTES]
     try:
         text = shown.decode()

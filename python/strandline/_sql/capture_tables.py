@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from strandline._sql import capture_state as types
 from strandline._sql.capture_state import Column, columns_of, saved_tables, topic_of
-from strandline._sql.job_tables import JobTable, NotReady
+from strandline._sql.tables import JobTable, NotReady
 from strandline.errors import JobError
 from strandline.scan import _latest as latest
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import quoted
 
 _INTEGERS = ("tinyint", "smallint", "integer", "bigint", "utinyint", "usmallint", "uinteger", "ubigint")
 _TIMES = ("date", "time", "timestamp", "timestamp with time zone", "timestamp_s", "timestamp_ms", "timestamp_ns")

@@ -7,67 +7,27 @@ lists. So all tables of one job in a query show the job after one and the same s
 from __future__ import annotations
 
 import time
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline._base.clock import monotonic
 from strandline._base.optional import needs
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import Lineage, lineage_of, topic_id
+from strandline._sql.tables import JobTable, NotReady
 from strandline._strandline import DataDir
 from strandline.errors import JobError
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
-
-    import pyarrow
+    from collections.abc import Collection, Iterable
 
     from strandline._sql.syntax import Name
-    from strandline._strandline import NativeScan, Topic
+    from strandline._strandline import NativeScan
 
 # How long a query waits until a job has a table ready, and how often it looks, in seconds.
 PATIENCE = 5.0
 _POLL = 0.02
-# For each kind of job, by the beginning of its state's format: the module with its function `table_of`. That function
-# takes the job's name, its state and the rest of the table's name, and returns a `JobTable`, or `None` if the job has
-# no such table. It raises `NotReady` if a later state may have the table.
-_FINDERS = {"view-": "strandline._sql.view_tables", "capture-": "strandline._sql.capture_tables"}
-
-
-class NotReady(JobError):
-    """The last state of a job does not have a table in a form that can be read. The message says why."""
-
-
-class JobTable(NamedTuple):
-    """A table as one state of its job describes it."""
-
-    topic: str
-    # The id that the job has saved for the topic, as `Lineage.saved_id` spells it.
-    saved_id: str | None
-    # The offset after the table's records in each partition. A partition that is not listed has none.
-    ends: Mapping[int, int]
-    schema: pyarrow.Schema
-    # Takes the topic, records of it that are no tombstones, and the names of columns. Returns a row with those columns
-    # for each record, in the order of the records.
-    rows: Callable[[Topic, NativeScan, list[str]], Iterable[pyarrow.RecordBatch]]
-    # DuckDB's type of each column that needs a cast from its type in `schema`.
-    sql_types: Mapping[str, str] = {}
-
-    def columns(self, wanted: Collection[str] | None) -> list[str]:
-        """Return its columns among these names in lower case, but at least one; `None` means all."""
-        names: list[str] = self.schema.names
-        return [name for name in names if wanted is None or name.lower() in wanted] or names[:1]
-
-    def select_list(self, columns: Iterable[str]) -> str:
-        """Return the expressions that give these columns their types in SQL."""
-        expressions = []
-        for column in columns:
-            name = quoted(column)
-            kind = self.sql_types.get(column)
-            expressions.append(name if kind is None else f"CAST({name} AS {kind}) AS {name}")
-        return ", ".join(expressions)
 
 
 class Found(NamedTuple):
@@ -75,11 +35,6 @@ class Found(NamedTuple):
 
     table: JobTable
     records: NativeScan
-
-
-def quoted(*parts: str) -> str:
-    """Return an identifier of SQL with these parts."""
-    return ".".join('"' + part.replace('"', '""') + '"' for part in parts)
 
 
 def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
@@ -139,10 +94,17 @@ def _state_of(client: Any, job: str) -> dict[str, Any]:
 
 
 def _table_of(job: str, state: dict[str, Any], rest: Name) -> JobTable | None:
-    for prefix, module in _FINDERS.items():
-        if str(state.get("format")).startswith(prefix):
-            table: JobTable | None = import_module(module).table_of(job, state, rest)
-            return table
+    """Return the job's table of that name, if any. Raise `NotReady` if a later checkpoint may contain it."""
+    # These modules import pyarrow, which is optional.
+    state_format = str(state.get("format"))
+    if state_format.startswith("view-"):
+        from strandline._sql import view_tables
+
+        return view_tables.table_of(job, cast("view_tables.ViewState", state), rest)
+    if state_format.startswith("capture-"):
+        from strandline._sql import capture_state, capture_tables
+
+        return capture_tables.table_of(job, cast("capture_state.CaptureState", state), rest)
     return None
 
 

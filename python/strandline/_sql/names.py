@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
 from strandline._sql import syntax
-from strandline._sql.job_tables import quoted, why_missing
+from strandline._sql.job_tables import why_missing
+from strandline._sql.tables import quoted
 from strandline._strandline import DataDirTopic, Topic
 from strandline.errors import UnknownTopicOrPartitionError
 

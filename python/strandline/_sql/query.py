@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -14,11 +12,11 @@ from typing import TYPE_CHECKING, Any, SupportsIndex
 from strandline._base.optional import needs
 from strandline._sql import hints, job_tables, names, syntax
 from strandline._sql.narrowing import Narrowing
-from strandline._strandline import DataDirTopic, Topic, connect, open_log
+from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection
 
     from strandline._sql.syntax import Name
     from strandline._strandline import Client, Cluster, DataDir, NativeScan
@@ -171,27 +169,3 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     if alike := next(alike_names(reading.schema(scan)), None):
         warnings.warn(f"DuckDB ignores case, so {alike[1]} of {scan.topic} means the column {alike[0]}", stacklevel=4)
     return DuckDataset(scan) if table is None else table
-
-
-def of_command(
-    query: str, keywords: str, data_dir: str | None, options: list[tuple[str, str]], limit: int | None
-) -> Iterator[Any]:
-    """Yield the rows for ``strandline sql``: once, or with ``--watch`` after each change. `keywords` is JSON."""
-    warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
-    client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
-    given = json.loads(keywords)
-    start = given.pop("start")
-    end = given.pop("end")
-    if given.pop("watch"):
-        needs("duckdb", "sql", refuses_older=True)
-        needs("pyarrow", "sql")
-        from strandline.view._specs import QuerySpec
-        from strandline.view._watch import results_of
-
-        params = given.pop("params")
-        yield from results_of(client, QuerySpec(query, start, given, params=params), limit)
-    elif (relation := sql(client, query, start, end, given, limit)) is None:
-        # A statement such as COPY has no rows.
-        yield needs("pyarrow", "sql").table({})
-    else:
-        yield relation if limit is None else relation.limit(limit)

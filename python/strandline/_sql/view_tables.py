@@ -18,7 +18,7 @@ from strandline._base.arrow import as_table
 from strandline._base.optional import needs
 from strandline._jobs.log import State, StateFormat
 from strandline._sql.carriers import carrier_of
-from strandline._sql.job_tables import JobTable, NotReady, quoted
+from strandline._sql.tables import JobTable, NotReady, quoted
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:

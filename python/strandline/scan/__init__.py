@@ -19,7 +19,7 @@ import warnings
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from strandline._base import advice as _advice
+from strandline._base import advice
 from strandline._base.arguments import older_names
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
@@ -138,7 +138,7 @@ class Scan:
         return reading.schema(self._native)
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline.scan import _html
 
         return _html.scan(repr(self), self._native)
 
@@ -457,7 +457,7 @@ class Scan:
 
         def __getattr__(self, name: str) -> object:
             """Say what to write instead of a method of a frame."""
-            raise AttributeError(_advice.missing("Scan", name))
+            raise AttributeError(advice.missing("Scan", name))
 
     def limit(self, rows: int) -> Scan:
         """Return the same scan with at most this many rows.
@@ -562,7 +562,7 @@ class Preview(Scan):
         return self.count()
 
     def _repr_html_(self) -> str:
-        from strandline._base import html as _html
+        from strandline.scan import _html
 
         return _html.records(self._native, _SHOWN)
 

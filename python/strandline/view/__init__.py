@@ -10,7 +10,7 @@ from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
 from strandline._jobs.status import JobStatus
 from strandline._sql import names
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import quoted
 from strandline.view._specs import QuerySpec, ViewSpec
 
 if TYPE_CHECKING:

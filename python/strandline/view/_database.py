@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import duckdb
 
 from strandline._base.arrow import as_table
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from strandline import errors
 from strandline._jobs.origins import topic_id
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import quoted
 from strandline.scan import Scan, _latest as latest
 from strandline.scan._selection import selected
 from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, Outgrown

@@ -14,7 +14,7 @@ from strandline._jobs.identity import state_topic_of
 from strandline._jobs.origins import topic_id
 from strandline._sql import hints, job_tables, names, syntax
 from strandline._sql.carriers import carrier_of
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import NotReady, quoted
 from strandline._strandline import Topic
 from strandline.scan import Scan
 from strandline.view._database import Database
@@ -124,7 +124,7 @@ class LiveQuery:
         for name, source in sources.items():
             if name not in found:
                 reason = job_tables.why_missing(self._client, name, self.known_topics)
-                raise job_tables.NotReady(reason or f"table {'.'.join(name)} is not in the last state of its job")
+                raise NotReady(reason or f"table {'.'.join(name)} is not in the last state of its job")
             source.found = found[name]
         self._state_ends.update(ends)
 

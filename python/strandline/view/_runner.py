@@ -19,7 +19,7 @@ from strandline._jobs.origins import lineage_of_topic, topic_id
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import JobStatus
 from strandline._sql import view_tables as stored
-from strandline._sql.job_tables import NotReady
+from strandline._sql.tables import NotReady
 from strandline.scan import _latest as latest
 from strandline.view import _results as results
 from strandline.view._live_query import LacksRecords, LiveQuery

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
-from strandline._sql.job_tables import quoted
+from strandline._sql.tables import quoted
 from strandline.errors import TopicAuthorizationFailedError
 from strandline.scan import Scan, _latest as latest, _reading as reading
 

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.clock import monotonic
-from strandline._sql.job_tables import NotReady
+from strandline._sql.tables import NotReady
 from strandline.view._live_query import LacksRecords, LiveQuery
 from strandline.view._pace import Pace
 

@@ -63,7 +63,7 @@ names! {
     frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
     hits = "strandline.hits": _find;
-    html = "strandline._base.html": cluster, console, message, topic;
+    html = "strandline._base.html": console, message;
     latest = "strandline.scan._latest": latest;
     loops = "strandline.queue._loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;
@@ -77,7 +77,9 @@ names! {
     requests = "strandline.requests": Requests;
     schemas = "strandline._schemas": declaration, for_scan;
     scan = "strandline.scan": Committed, Scan, _left_out;
-    sql = "strandline._sql.query": of_command, sql;
+    scan_html = "strandline.scan._html": cluster, topic;
+    sql = "strandline._sql.query": sql;
+    sql_command = "strandline._sql_command": of_command;
     stream = "strandline.stream": Stream;
     types = "strandline.types": Acl, BrokerInfo, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
         DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,

@@ -99,7 +99,8 @@ fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Results, String> 
     // As a `pathlib.Path`, a URL would lose a slash.
     let data_dir = data_dir.map(std::path::PathBuf::into_os_string);
     let results = Python::attach(|py| {
-        let results = strandline_python_names::sql::of_command.call(py, (text, keywords, data_dir, options, limit));
+        let results =
+            strandline_python_names::sql_command::of_command.call(py, (text, keywords, data_dir, options, limit));
         let results = results.and_then(|results| results.try_iter());
         results.map(Bound::unbind).map_err(|error| error.value(py).to_string())
     })?;

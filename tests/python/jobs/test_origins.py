@@ -1,6 +1,5 @@
 """A job goes on with a topic of the same origin, and goes back to where a failover happened."""
 
-import re
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -9,7 +8,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.origins import Lineage
-from support import ROOT, jobs
+from support import jobs
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 
@@ -118,14 +117,6 @@ def test_a_chain_keeps_its_watermarks_over_two_moves() -> None:
         send(third, [2100])
         # Only the watermark of the first pipeline can close the window of 1100.
         assert chain(third) == [100, 1100]
-
-
-def test_only_pipelines_import_their_package() -> None:
-    package = ROOT / "python" / "strandline"
-    files = [
-        it for it in package.rglob("*.py") if re.search(r"import.*\b_pipelines|\b_pipelines.*import", it.read_text())
-    ]
-    assert {it.relative_to(package).parts[0] for it in files} == {"_pipelines", "pipeline.py", "typing.py"}
 
 
 def test_the_earlier_names_stay() -> None:

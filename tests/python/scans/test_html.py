@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 import strandline as sl
-from strandline._base.html import sparkline
+from strandline.scan._html import sparkline
 from strandline.types import TimeSpan
 
 

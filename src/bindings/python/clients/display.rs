@@ -12,7 +12,7 @@ impl Topic {
     /// Returns the HTML for notebooks: the partitions, the records over time, and the first rows.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         let source = slf.get().parts()?.0;
-        names::html::topic.call(slf.py(), (slf, Admin::new(source)))
+        names::scan_html::topic.call(slf.py(), (slf, Admin::new(source)))
     }
 
     fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {

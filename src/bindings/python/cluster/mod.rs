@@ -667,6 +667,6 @@ impl Cluster {
 
     /// Returns the HTML for notebooks: the cluster's topics.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        names::html::cluster.call(slf.py(), (slf,))
+        names::scan_html::cluster.call(slf.py(), (slf,))
     }
 }

@@ -1,0 +1,39 @@
+"""The Python side of ``strandline sql``."""
+
+from __future__ import annotations
+
+import json
+import sys
+import warnings
+from typing import TYPE_CHECKING, Any
+
+from strandline._base.optional import needs
+from strandline._sql.query import sql
+from strandline._strandline import connect, open_log
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def of_command(
+    query: str, keywords: str, data_dir: str | None, options: list[tuple[str, str]], limit: int | None
+) -> Iterator[Any]:
+    """Yield the rows for ``strandline sql``: once, or with ``--watch`` after each change. `keywords` is JSON."""
+    warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
+    client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
+    given = json.loads(keywords)
+    start = given.pop("start")
+    end = given.pop("end")
+    if given.pop("watch"):
+        needs("duckdb", "sql", refuses_older=True)
+        needs("pyarrow", "sql")
+        from strandline.view._specs import QuerySpec
+        from strandline.view._watch import results_of
+
+        params = given.pop("params")
+        yield from results_of(client, QuerySpec(query, start, given, params=params), limit)
+    elif (relation := sql(client, query, start, end, given, limit)) is None:
+        # A statement such as COPY has no rows.
+        yield needs("pyarrow", "sql").table({})
+    else:
+        yield relation if limit is None else relation.limit(limit)

@@ -1,0 +1,130 @@
+"""Notebook displays of clusters, topics and scans."""
+
+from __future__ import annotations
+
+from html import escape
+from typing import TYPE_CHECKING
+
+from strandline._base.html import MAX_ROWS, in_time, page, size_text, table
+from strandline.errors import KafkaError
+from strandline.scan import _preview as preview
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from strandline._strandline import Admin, Client, Cluster, NativeScan, Topic
+    from strandline.types import TimeSpan, TopicDescription
+
+# The number of rows that a topic or a scan shows of itself.
+_FIRST = 5
+# The bars of a sparkline by height; an empty interval has none.
+_BARS = "▁▂▃▄▅▆▇█"
+
+
+def sparkline(spans: Sequence[TimeSpan]) -> str:
+    """Draw the number of records over time, as a line of text between the first and the last time."""
+    if not spans:
+        return ""
+    most = max(span.records for span in spans) or 1
+    # Even the smallest number of records gets a visible bar.
+    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // most)] if span.records else " " for span in spans)
+    first, last = (f"{moment:%Y-%m-%d %H:%M:%S}" for moment in (spans[0].start, spans[-1].end))
+    return f"{first} |{''.join(bars)}| {last}"
+
+
+def cluster(cluster: Cluster | Client) -> str:
+    """Show a cluster's topics, with their partitions, records and sizes."""
+    try:
+        rows = in_time(lambda: _topics(cluster.admin()))
+    except KafkaError:
+        return page(repr(cluster), (), ())
+    return page(repr(cluster), ("topic", "partitions", "records", "size"), rows)
+
+
+def _topics(admin: Admin) -> list[tuple[object, ...]]:
+    topics = admin.describe_topics()
+    sizes = _sizes(admin, topics)
+    shown = topics[:MAX_ROWS]
+    names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
+    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
+    counts: dict[str, int] = {}
+    for name, records in admin.count_records({name: (starts[name], end) for name, end in ends.items()}).items():
+        counts[name.topic] = counts.get(name.topic, 0) + records
+    rows: list[tuple[object, ...]] = [
+        (
+            topic.name,
+            len(topic.partitions),
+            counts.get(topic.name, 0),
+            size_text(sum(sizes.get((topic.name, known.partition), 0) for known in topic.partitions)),
+        )
+        for topic in shown
+    ]
+    # The other topics are only counted.
+    return rows + [()] * (len(topics) - len(shown))
+
+
+def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int]:
+    """Return the size in bytes of each partition's leader replica."""
+    leaders = {(topic.name, known.partition): known.leader for topic in topics for known in topic.partitions}
+    return {
+        (replica.topic, replica.partition): replica.size
+        for log_dir in admin.describe_log_dirs()
+        for replica in log_dir.replicas
+        if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
+    }
+
+
+def topic(topic: Topic, admin: Admin) -> str:
+    """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
+    try:
+        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(topic.records_over_time(24))))
+    except KafkaError:
+        return page(repr(topic), (), ())
+    partitions = page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
+    return (
+        partitions + cells(lambda: preview.cells(topic.scan()._native, _FIRST))
+        if any(row[3] for row in rows)
+        else partitions
+    )
+
+
+def cells(read: Callable[[], preview.Cells]) -> str:
+    """Show rows below the types of their columns, or why they cannot be read."""
+    try:
+        heads, rows, note = in_time(read)
+    except (KafkaError, ImportError, ValueError) as error:
+        return f"<p>{escape(str(error))}</p>"
+    return table(heads, rows) + (f"<p>{escape(note)}</p>" if note else "")
+
+
+def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
+    [described] = admin.describe_topics([topic.name])
+    starts, ends = topic.earliest_offsets(), topic.latest_offsets()
+    # Partitions may be added between the requests.
+    ranges = enumerate(zip(starts, ends, strict=False))
+    counted = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
+    counts = {name.partition: records for name, records in counted.items()}
+    sizes = _sizes(admin, [described])
+    return [
+        (
+            known.partition,
+            start,
+            end,
+            counts[known.partition],
+            size_text(sizes.get((described.name, known.partition), 0)),
+            known.leader,
+            ", ".join(map(str, known.isr)),
+        )
+        for known, start, end in zip(described.partitions, starts, ends, strict=False)
+    ]
+
+
+def scan(sentence: str, scan: NativeScan) -> str:
+    """Show the offsets of a scan in each partition, and its first rows."""
+    rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
+    return page(sentence, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
+
+
+def records(scan: NativeScan, rows: int) -> str:
+    """Show the first rows of a scan."""
+    return cells(lambda: preview.cells(scan, rows))
