@@ -34,6 +34,7 @@ package is their Python interface.
 from typing import TYPE_CHECKING
 
 from strandline import errors, types
+from strandline._base import aliases as _aliases
 from strandline._strandline import (
     Admin,
     AsyncAdmin,
@@ -70,6 +71,8 @@ from strandline.results import Differences, Hits, Metrics, Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
+
+_aliases.install()
 
 if TYPE_CHECKING:
     from strandline._jobs.run import Run
