@@ -26,6 +26,7 @@ mod real;
 mod resident;
 #[cfg(any(test, feature = "test-util"))]
 pub mod strict;
+mod unsynced;
 pub mod watched;
 pub mod windows;
 mod writeback;
@@ -43,6 +44,7 @@ use strandline_common::ids::Timestamp;
 
 pub use read_only::ReadOnlyFs;
 pub use real::RealFs;
+pub use unsynced::UnsyncedFs;
 
 /// The mode in which [`FileSystem::open`] opens a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

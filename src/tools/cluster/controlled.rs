@@ -158,7 +158,7 @@ impl Controlled {
                 self.settings.cluster_id = cluster_id;
                 self.settings.has_metrics = has_metrics;
                 self.settings.http = http;
-                self.settings.file_system = self.disk.of(self.settings.file_system.clone());
+                self.settings.disk_faults = Some(self.disk.clone());
                 self.disk.set(disk);
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))
             }

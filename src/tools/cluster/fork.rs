@@ -163,9 +163,7 @@ impl LocalCluster {
             if let Some(clock) = &options.clock {
                 settings.clock = clock.clone();
             }
-            if !options.durable {
-                settings = settings.without_sync();
-            }
+            settings.durable = options.durable;
             members.push((member.id, settings));
             targets.push(Target { root, meta: identity(&cluster_id, member.id) });
         }

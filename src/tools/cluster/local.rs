@@ -247,7 +247,7 @@ impl LocalCluster {
         }
         let roster = Roster::read(settings.file_system.as_ref(), data_dir, count)?;
         let dirs: Vec<_> = roster.brokers.iter().map(|id| (*id, data_dir.join(format!("broker-{id}")))).collect();
-        let directories = format(settings.file_system.as_ref(), &dirs, None)?;
+        let directories = format(settings.data_file_system().as_ref(), &dirs, None)?;
         let clients = settings.get("inter.broker.listener.name").unwrap_or("PLAINTEXT").to_owned();
         let mut members = Vec::new();
         for (position, (id, dir)) in (0..).zip(dirs) {

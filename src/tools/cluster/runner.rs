@@ -242,9 +242,8 @@ pub(super) struct Here {
 
 impl Here {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
-        let settings = settings.clone().with_transport(self.network.of(self.port));
-        let file_system = self.disk.of(settings.file_system.clone());
-        let settings = settings.with_file_system(file_system);
+        let mut settings = settings.clone().with_transport(self.network.of(self.port));
+        settings.disk_faults = Some(self.disk.clone());
         self.disk.set(disk);
         let broker = BoundBroker::bind_again(&settings).await?;
         let bound = broker.bound();

@@ -249,7 +249,7 @@ impl BoundBroker {
             socket_clock: settings.socket_clock.clone(),
             transport: settings.transport.clone(),
             metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
-            file_system: settings.file_system.clone(),
+            file_system: settings.data_file_system(),
             durable: settings.durable,
             cluster_id: settings.cluster_id.clone(),
             controller_listener: here.clone(),

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::transport::{SharedTransport, Tcp};
 use strandline_config::{ConfigError, Scope, Values, broker, bucket, find, is_foreign, properties};
-use strandline_log::fs::{FileSystem, RealFs, read_file};
+use strandline_log::fs::faulty::Faults;
+use strandline_log::fs::{FileSystem, RealFs, UnsyncedFs, read_file};
 use strandline_metadata::plan::CreateTopic;
 
 use super::properties::Properties;
@@ -57,6 +58,7 @@ pub struct BrokerSettings {
     pub(super) socket_clock: SharedClock,
     pub(super) transport: SharedTransport,
     pub(super) file_system: Arc<dyn FileSystem>,
+    pub(super) disk_faults: Option<Faults>,
     pub(super) durable: bool,
     pub(super) cluster_id: Option<String>,
     /// Whether the broker counts events for its metrics.
@@ -89,6 +91,7 @@ impl BrokerSettings {
             socket_clock: clock,
             transport: Tcp::shared(),
             file_system: RealFs::shared(),
+            disk_faults: None,
             durable: true,
             cluster_id: None,
             has_metrics: false,
@@ -188,10 +191,23 @@ impl BrokerSettings {
         self
     }
 
-    /// For temporary data: topics are created without waiting for the disk.
+    /// Marks the data directory as temporary, so that the broker never fsyncs it.
     pub fn without_sync(mut self) -> BrokerSettings {
         self.durable = false;
         self
+    }
+
+    /// Returns the file system of the broker's data directory. Snapshots and forks bypass it, because they may be kept.
+    pub(super) fn data_file_system(&self) -> Arc<dyn FileSystem> {
+        let mut file_system = self.file_system.clone();
+        if !self.durable {
+            file_system = UnsyncedFs::over(file_system);
+        }
+        // Injected faults also apply to the syncs that are skipped.
+        match &self.disk_faults {
+            Some(faults) => faults.of(file_system),
+            None => file_system,
+        }
     }
 
     /// Counts requests, bytes and other events from the start of the broker, for
