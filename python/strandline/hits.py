@@ -16,6 +16,7 @@ from strandline.results import Hits
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from strandline._base.clients import Readable
     from strandline._base.progress import Progress
 
 __all__ = ["Hits"]
@@ -24,7 +25,9 @@ __all__ = ["Hits"]
 _QUIET, _UPDATE = 1.0, 0.25
 
 
-def _find(client: Any, text: Any, topics: Any, start: Any, end: Any, limit: Any, progress: Progress | None) -> Hits:
+def _find(
+    client: Readable, text: Any, topics: Any, start: Any, end: Any, limit: Any, progress: Progress | None
+) -> Hits:
     """Search the topics of a cluster or a data dir."""
     if not isinstance(text, str):
         if isinstance(text, bool) or not hasattr(text, "__index__"):

@@ -7,7 +7,7 @@ offsets of the job's state. So a signal that is lost only delays a step until th
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -16,6 +16,7 @@ from strandline.types import TopicPartition
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from strandline._base.clients import Connected
     from strandline._strandline import Consumer
 
 LOG = logging.getLogger("strandline")
@@ -39,7 +40,7 @@ _CONFIGS = {
 class Arrivals:
     """Waits for committed records. It connects at its first wait, so a job that never catches up pays nothing."""
 
-    def __init__(self, client: Any, pause: Callable[[float], object]) -> None:
+    def __init__(self, client: Connected, pause: Callable[[float], object]) -> None:
         """Create it. `pause` waits, and may raise to end a wait."""
         self._client = client
         self._pause = pause

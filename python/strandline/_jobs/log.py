@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
+    from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import Delivery, Topic, Transaction
@@ -75,7 +76,7 @@ class StateFormat(Generic[StateT]):
     # The formats of earlier releases, which are read too.
     earlier: tuple[int | str, ...] = ()
 
-    def last(self, job: JobId, client: Any) -> StateT | None:
+    def last(self, job: JobId, client: Connected) -> StateT | None:
         """Return the last state that readers can see as committed; `None` if there is none, or not even its topic."""
         try:
             state: Any = last_record(client.topic(job.state_topic))
@@ -89,7 +90,7 @@ class StateFormat(Generic[StateT]):
         raise job.error(f"{job.title} cannot continue, because {problem}, so {cause}: give it another name")
 
 
-def longest_transaction(client: Any) -> int:
+def longest_transaction(client: Connected) -> int:
     """Return the brokers' limit for a transaction in milliseconds, or Kafka's default if they do not show it."""
     admin = client.admin()
     try:
@@ -120,7 +121,7 @@ class StateLog(Generic[StateT]):
     def __init__(
         self,
         job: JobId,
-        client: Any,
+        client: Connected,
         state_format: StateFormat[StateT],
         pause: Callable[[float], object] = time.sleep,
         inputs: Iterable[str] = (),

@@ -14,13 +14,14 @@ Such a job runs on a site that was left, whose offsets have other records.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from strandline import errors
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
     from strandline.scan import Scan
 
@@ -127,7 +128,7 @@ def _items(text: str, separator: str) -> list[str]:
     return text.split(separator) if text else []
 
 
-def lineage_of(client: Any, scan: Scan) -> Lineage:
+def lineage_of(client: Connected, scan: Scan) -> Lineage:
     """Return the lineage of a scan's topic. Without the permission DescribeConfigs, it has only the topic itself."""
     try:
         configs = client.topic(scan.topic).configs()
@@ -136,6 +137,6 @@ def lineage_of(client: Any, scan: Scan) -> Lineage:
     return Lineage.parse(topic_id(scan), {name: entry.value for name, entry in configs.items()})
 
 
-def lineage_of_topic(client: Any, topic: str) -> Lineage:
+def lineage_of_topic(client: Connected, topic: str) -> Lineage:
     """Return the lineage of the topic with this name."""
     return lineage_of(client, client.topic(topic).scan(columns=["offset"]))

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
     from strandline.typing import Duration
@@ -34,7 +35,7 @@ REFRESH = 1.0
 PATIENCE = 3.0
 
 
-def running_here(client: Any, job: JobId) -> Run[Any] | None:
+def running_here(client: Connected, job: JobId) -> Run[Any] | None:
     """Return the run of a job that this process has started, if it has not ended."""
     return _RUNNING.get((client.bootstrap_servers, job))
 

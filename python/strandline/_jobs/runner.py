@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
+    from strandline._base.clients import Connected
+
 StatusT = TypeVar("StatusT", bound=JobStatus)
 
 LOG = logging.getLogger("strandline")
@@ -45,7 +47,7 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     kind: ClassVar[str]
 
-    def __init__(self, name: str, client: Any, until: str | None, status: StatusT) -> None:
+    def __init__(self, name: str, client: Connected, until: str | None, status: StatusT) -> None:
         """Create it with its first status; sends no request yet."""
         self.name = name
         self.client = client

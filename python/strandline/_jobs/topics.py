@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -12,6 +12,7 @@ from strandline._base.clock import monotonic
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from strandline._base.clients import Connected
     from strandline._strandline import Topic
 
 _T = TypeVar("_T")
@@ -26,7 +27,7 @@ MARKERS = 0.002
 SPREADING = 10.0
 
 
-def exists(client: Any, topic: str) -> bool:
+def exists(client: Connected, topic: str) -> bool:
     """Return whether a topic exists."""
     try:
         return bool(client.topic(topic).partitions)
@@ -34,7 +35,7 @@ def exists(client: Any, topic: str) -> bool:
         return False
 
 
-def configs_of(client: Any, topic: str) -> dict[str, str]:
+def configs_of(client: Connected, topic: str) -> dict[str, str]:
     """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
     try:
         return {name: entry.value for name, entry in client.topic(topic).configs().items()}
@@ -42,7 +43,7 @@ def configs_of(client: Any, topic: str) -> dict[str, str]:
         return {}
 
 
-def replicas_like(client: Any, inputs: Iterable[str]) -> int | None:
+def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:
     """Return the greatest number of replicas among these topics; `None` unless one of them is replicated."""
     factor = 1
     for topic in inputs:

@@ -22,6 +22,7 @@ from strandline.scan import _latest as latest
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
+    from strandline._base.clients import Readable
     from strandline._sql.syntax import Name
     from strandline._strandline import NativeScan
 
@@ -49,7 +50,7 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
             yield alike[0][: len(job)], rest
 
 
-def find(client: Any, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:
+def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:
     """Return those of these names that are tables of jobs. `known` has the cluster's topics. Raises `NotReady`."""
     states: dict[str, dict[str, Any]] = {}
     found = {}
@@ -63,7 +64,7 @@ def find(client: Any, names: Iterable[Name], known: Collection[str]) -> dict[Nam
     return found
 
 
-def find_when_ready(client: Any, names: Collection[Name], known: Collection[str]) -> dict[Name, Found]:
+def find_when_ready(client: Readable, names: Collection[Name], known: Collection[str]) -> dict[Name, Found]:
     """Return the result of `find`, for which a running job gets some seconds."""
     deadline = monotonic() + PATIENCE
     while True:
@@ -75,7 +76,7 @@ def find_when_ready(client: Any, names: Collection[Name], known: Collection[str]
         time.sleep(_POLL)
 
 
-def why_missing(client: Any, name: Name, known: Collection[str]) -> str | None:
+def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | None:
     """Return the error's text if a name means a table of a capture that has no tables, as after its `reset`."""
     for job, rest in jobs_of(name, known):
         state = _state_of(client, job)
@@ -84,7 +85,7 @@ def why_missing(client: Any, name: Name, known: Collection[str]) -> str | None:
     return None
 
 
-def _state_of(client: Any, job: str) -> dict[str, Any]:
+def _state_of(client: Readable, job: str) -> dict[str, Any]:
     """Return the last state of a job. It is empty if the topic has none, because it may be the user's own."""
     try:
         state: object = last_record(client.topic(state_topic_of(job)))
@@ -108,7 +109,7 @@ def _table_of(job: str, state: dict[str, Any], rest: Name) -> JobTable | None:
     return None
 
 
-def _records_of(client: Any, name: Name, table: JobTable) -> NativeScan:
+def _records_of(client: Readable, name: Name, table: JobTable) -> NativeScan:
     """Return the records before the ends of a table, once all of them are visible."""
     topic = client.topic(table.topic)
     # A commit reaches the topics one after another, so the markers may still be missing.
@@ -124,7 +125,7 @@ def _records_of(client: Any, name: Name, table: JobTable) -> NativeScan:
         time.sleep(_POLL / 4)
 
 
-def _ends_in(client: Any, scan: Any, name: Name, table: JobTable) -> dict[int, int]:
+def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[int, int]:
     """Return the ends of a table in the topic of this scan, which may be a copy of the one that the job has written."""
     own_id = topic_id(scan)
     # A data dir does not show the configs of a topic, so only the ends can be checked there.
@@ -137,7 +138,7 @@ def _ends_in(client: Any, scan: Any, name: Name, table: JobTable) -> dict[int, i
     return {partition: lineage.rewound(table.saved_id, partition, end) for partition, end in table.ends.items()}
 
 
-def relation(connection: Any, client: Any, found: Found, wanted: Collection[str] | None) -> Any:
+def relation(connection: Any, client: Readable, found: Found, wanted: Collection[str] | None) -> Any:
     """Return the rows of a table as a relation of DuckDB, with the `wanted` columns."""
     pa = needs("pyarrow", "sql")
     table = found.table

@@ -15,6 +15,7 @@ from strandline.errors import UnknownTopicOrPartitionError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from strandline._base.clients import Readable
     from strandline._sql.job_tables import Found
     from strandline._sql.syntax import Name
 
@@ -32,7 +33,7 @@ class Tables(NamedTuple):
 def resolve(
     duckdb: Any,
     connection: Any,
-    client: Any,
+    client: Readable,
     read: syntax.Reads,
     given: Mapping[str, Any],
     known: Collection[str],
@@ -81,7 +82,7 @@ def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
     return (alike[0], is_latest) if len(alike) == 1 and len(name) <= 2 else None
 
 
-def _check_exists(duckdb: Any, connection: Any, client: Any, name: Name, known: Collection[str]) -> None:
+def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:
     """Raise an error with similar topics, unless DuckDB knows the table, as it knows a file."""
     try:
         connection.sql(f"FROM {quoted(*name)}")

@@ -24,6 +24,7 @@ from strandline.export._target import Overtaken, visible
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._base.clients import Connected
     from strandline._jobs.log import StateLog
     from strandline._jobs.origins import Lineage
     from strandline._strandline import NativeScan
@@ -42,7 +43,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     kind = "export"
 
-    def __init__(self, spec: ExportSpec, client: Any, until: str | None) -> None:
+    def __init__(self, spec: ExportSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
         super().__init__(spec.name, client, until, JobStatus())
         self.spec = spec

@@ -36,6 +36,7 @@ from strandline.scan import _formats as formats, _reading as reading
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from strandline._base.clients import Connected
     from strandline._jobs.origins import Lineage
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
@@ -98,7 +99,7 @@ class Reader:
     scan.
     """
 
-    def __init__(self, spec: Spec, name: str, client: Any, saved: dict[str, Any] | None = None) -> None:
+    def __init__(self, spec: Spec, name: str, client: Connected, saved: dict[str, Any] | None = None) -> None:
         """Create it, with the topic id and the columns that `state()` has returned."""
         self.spec, self.name, self.client = spec, name, client
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]

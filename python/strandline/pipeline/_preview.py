@@ -41,6 +41,7 @@ from strandline.scan._last_rows import last_of_each_key
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from strandline._base.clients import Connected
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import Upstream
@@ -59,7 +60,7 @@ class Inputs(NamedTuple):
     readers: dict[str, Reader]
 
 
-def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
+def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
     """Return the rows between two positions and the tables, with the columns that the next run would have."""
     saved = {}
     # A state that cannot be continued needs a reset, which forgets the columns.

@@ -19,6 +19,7 @@ from strandline.pipeline._writer import FORMAT, StepWriter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from strandline._base.clients import Connected
     from strandline.pipeline._lanes import Key
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
@@ -30,7 +31,12 @@ class Runner(BaseRunner[PipelineStatus]):
     kind = "pipeline"
 
     def __init__(
-        self, spec: Spec, query: Query, client: Any, until: str | None = None, now: Callable[[], float] = monotonic
+        self,
+        spec: Spec,
+        query: Query,
+        client: Connected,
+        until: str | None = None,
+        now: Callable[[], float] = monotonic,
     ) -> None:
         """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
         if spec.output is None and isinstance(spec.query, str):

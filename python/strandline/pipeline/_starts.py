@@ -13,6 +13,7 @@ from strandline.pipeline._lanes import NEVER
 from strandline.pipeline._windows import Start
 
 if TYPE_CHECKING:
+    from strandline._base.clients import Connected
     from strandline._jobs.topics import Ranges
     from strandline.pipeline._inputs import Reader
     from strandline.pipeline._specs import Spec
@@ -39,7 +40,7 @@ def _offset_in(start: Any, partition: int) -> int:
     return operator.index(start) if hasattr(start, "__index__") else 0
 
 
-def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
+def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
     """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
     topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
     if (time := _time_of(topics[0], start)) is not None:
@@ -54,7 +55,7 @@ def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
     return {"starts": starts, "ahead": ahead}
 
 
-def latest(spec: Spec, client: Any, missing: list[str]) -> dict[str, Any]:
+def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
     """Return the start "latest" as `fixed` does, while the topics `missing` do not exist."""
     starts = {}
     for topic in (rows.topic for rows in spec.rows.values()):
@@ -63,7 +64,7 @@ def latest(spec: Spec, client: Any, missing: list[str]) -> dict[str, Any]:
     return {"starts": starts}
 
 
-def continued(spec: Spec, client: Any, state: dict[str, Any]) -> dict[str, Any]:
+def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
     """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
     if "windows" not in state:
         return {"origin": {it: state[it] for it in ("start", "starts", "ahead") if it in state}}
@@ -120,7 +121,7 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
 
 
 def first_ranges(
-    spec: Spec, client: Any, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
+    spec: Spec, client: Connected, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
 ) -> tuple[Start, dict[str, Ranges]]:
     """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`.
 

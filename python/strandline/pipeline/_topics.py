@@ -17,6 +17,7 @@ from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._watermarks import Mark, topic_of
 
 if TYPE_CHECKING:
+    from strandline._base.clients import Connected
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._writer import StepWriter
 
@@ -28,19 +29,19 @@ _WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "re
 _POLICY_ATTEMPTS = 100
 
 
-def has_records(client: Any, topic: str) -> bool:
+def has_records(client: Connected, topic: str) -> bool:
     """Return whether a topic exists and its log is not empty."""
     return exists(client, topic) and client.topic(topic).earliest_offsets() != client.topic(topic).latest_offsets()
 
 
-def retention_of(client: Any, topic: str) -> int | None:
+def retention_of(client: Connected, topic: str) -> int | None:
     """Return the milliseconds after which a topic deletes records, if it is known to do so."""
     configs = configs_of(client, topic)
     retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
     return retention if retention >= 0 else None
 
 
-def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
+def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
     """Refuse an input whose retention would delete the rows of open windows. A run until "end" leaves none open."""
     for rows in spec.rows.values():
         # This fails if the topic is missing.
@@ -53,7 +54,7 @@ def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
             raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: {advice}")
 
 
-def check_tables(spec: Spec, client: Any) -> None:
+def check_tables(spec: Spec, client: Connected) -> None:
     """Warn of a table that retention empties: the own output at once, any other when it has lost records."""
     for name, table in spec.tables.items():
         if (retention := retention_of(client, table.topic)) is None:
@@ -89,7 +90,7 @@ def clear(writer: StepWriter, topic: str) -> None:
         admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
 
 
-def warn_of_rows_counted_twice(spec: Spec, client: Any, outputs: set[str], *, is_cleared: bool) -> None:
+def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str], *, is_cleared: bool) -> None:
     """Warn after a reset of each pipeline that may get the rows of an output from both runs."""
     for name, table in spec.tables.items():
         if table.topic in outputs and not is_cleared and has_records(client, table.topic):

@@ -22,6 +22,7 @@ from strandline.scan import _cleared as cleared
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from strandline._base.clients import Connected
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import Mark
 
@@ -81,7 +82,7 @@ def _large(rows: pa.Table) -> list[bool]:
 class StepWriter(StateLog[PipelineState]):
     """The log of a pipeline."""
 
-    def __init__(self, spec: Spec, client: Any, pause: Callable[[float], object] = time.sleep) -> None:
+    def __init__(self, spec: Spec, client: Connected, pause: Callable[[float], object] = time.sleep) -> None:
         """Fence earlier processes. `pause` waits, and may raise to end a wait."""
         self.spec = spec
         # The outputs whose readers must learn from the next commit that they need not wait for this pipeline.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -20,6 +20,7 @@ from strandline.postgres._steps import Steps
 if TYPE_CHECKING:
     import threading
 
+    from strandline._base.clients import Connected
     from strandline._jobs.status import PipelineStatus
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
@@ -37,7 +38,7 @@ class CaptureRunner(DatabaseRunner):
 
     kind = "capture"
 
-    def __init__(self, spec: CaptureSpec, client: Any, until: str | None) -> None:
+    def __init__(self, spec: CaptureSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
         super().__init__(spec.name, spec.url, client, until)
         self.spec = spec

@@ -17,6 +17,8 @@ from strandline.errors import KafkaError, PipelineError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._base.clients import Connected
+
 Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 
 # Without these, a connection to a host that has vanished would wait for hours. The URL may set others.
@@ -81,7 +83,7 @@ def end_other_backends(db: Connection, pid: int | None = None) -> None:
 class DatabaseRunner(BaseRunner[PipelineStatus]):
     """A run of a job that uses a database."""
 
-    def __init__(self, name: str, url: str, client: Any, until: str | None) -> None:
+    def __init__(self, name: str, url: str, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
         super().__init__(name, client, until, PipelineStatus())
         self._url = url

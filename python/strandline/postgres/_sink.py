@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     import threading
     from collections.abc import Iterator
 
+    from strandline._base.clients import Connected
     from strandline._jobs.status import PipelineStatus
     from strandline._jobs.topics import Ranges
     from strandline.postgres._database import Connection
@@ -76,7 +77,7 @@ class SinkRunner(DatabaseRunner):
 
     kind = "sink"
 
-    def __init__(self, spec: SinkSpec, client: Any, until: str | None) -> None:
+    def __init__(self, spec: SinkSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
         super().__init__(spec.name, spec.url, client, until)
         self.spec, self.topic, self._start = spec, client.topic(spec.topic), spec.start

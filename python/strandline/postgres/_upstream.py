@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -14,6 +14,8 @@ from strandline._sql.capture_state import FORMAT, columns_of, topic_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from strandline._base.clients import Connected
+
 
 class Upstream(NamedTuple):
     """A captured table. While it is `reading`, its topic may have columns that `columns` lacks yet."""
@@ -23,7 +25,7 @@ class Upstream(NamedTuple):
     reading: bool
 
 
-def upstream_of(client: Any, topic: str, pause: Callable[[float], object]) -> Upstream | None:
+def upstream_of(client: Connected, topic: str, pause: Callable[[float], object]) -> Upstream | None:
     """Return the table of a topic, from a state that is at least as new as the records that can be read by now.
 
     Returns `None` if no capture writes the topic, or the client may not read its state.

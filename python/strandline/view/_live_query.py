@@ -25,6 +25,7 @@ from strandline.view._sources import JobSource, ScanSource, TopicSource
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from strandline._base.clients import Connected
     from strandline._jobs.topics import Ranges
     from strandline._sql.syntax import Name
     from strandline._strandline import NativeScan
@@ -42,7 +43,7 @@ class LacksRecords(Exception):
 class LiveQuery:
     """A query and its inputs."""
 
-    def __init__(self, client: Any, spec: QuerySpec, by: list[str], pause: Callable[[float], object]) -> None:
+    def __init__(self, client: Connected, spec: QuerySpec, by: list[str], pause: Callable[[float], object]) -> None:
         """Resolve the names of the query; reads no records yet.
 
         Raises `UnknownTopicOrPartitionError` for a table that does not exist, and `NotReady` for that of a job.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import duckdb
 import pyarrow as pa
@@ -28,6 +28,7 @@ from strandline.view._pace import Pace
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._base.clients import Connected
     from strandline._jobs.log import StateLog
     from strandline._sql.view_tables import ViewState
     from strandline._strandline import NativeScan
@@ -47,7 +48,7 @@ class ViewRunner(BaseRunner[JobStatus]):
 
     kind = "view"
 
-    def __init__(self, spec: ViewSpec, client: Any, until: str | None) -> None:
+    def __init__(self, spec: ViewSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
         super().__init__(spec.name, client, until, JobStatus())
         self.spec = spec

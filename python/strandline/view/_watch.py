@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from strandline._base.clock import monotonic
 from strandline._sql.tables import NotReady
@@ -16,13 +16,14 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
+    from strandline._base.clients import Connected
     from strandline.view._specs import QuerySpec
 
 # A person watches, so a query with `now()` runs this often, in seconds, unless it takes longer.
 _EVERY = 1.0
 
 
-def results_of(client: Any, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
+def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
     """Yield the first `limit` rows of the result whenever they have changed."""
     pace = Pace(_EVERY)
     shown = None
