@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline._base.optional import needs
 from strandline._sql.query import sql
-from strandline._strandline import connect, open_log
+from strandline._strandline import DataDir, connect, open_log
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,6 +30,7 @@ def of_command(
         from strandline.view._specs import QuerySpec
         from strandline.view._watch import results_of
 
+        assert not isinstance(client, DataDir), "the parser rejects --watch with --data-dir"
         params = given.pop("params")
         yield from results_of(client, QuerySpec(query, start, given, params=params), limit)
     elif (relation := sql(client, query, start, end, given, limit)) is None:

@@ -305,6 +305,8 @@ class _Convert:
 class _Connected:
     """What `Cluster` and `Client` have in common."""
 
+    def _search(self, search: NativeSearch, topic: str) -> None: ...
+    def _found(self, search: NativeSearch) -> tuple[NativeBatch, list[str], list[str]]: ...
     def create_topic(
         self,
         name: TopicName,
@@ -3700,6 +3702,8 @@ class DataDir:
     ...     sl.open_log(folder).topics()
     ['orders']
     """
+    def _search(self, search: NativeSearch, topic: str) -> None: ...
+    def _found(self, search: NativeSearch) -> tuple[NativeBatch, list[str], list[str]]: ...
     @property
     def path(self) -> Path:
         """The folder, or the address of the object store."""

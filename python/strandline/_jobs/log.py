@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
-    from strandline._strandline import Delivery, Topic, Transaction
+    from strandline._strandline import DataDirTopic, Delivery, Topic, Transaction
 
 # Small segments, because only closed ones are compacted.
 STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
@@ -54,7 +54,7 @@ class State(TypedDict, total=False):
 StateT = TypeVar("StateT", bound=State)
 
 
-def last_record(topic: Topic) -> dict[str, Any] | None:
+def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     """Return the last state that readers can see as committed, of any kind of job."""
     first, end = topic.scan(columns=["offset"]).ranges[0]
     count = 16
@@ -100,7 +100,7 @@ def longest_transaction(client: Connected) -> int:
         if error.retriable:
             raise
         return _MAX_TIMEOUT_MS
-    return _MAX_TIMEOUT_MS if limit is None else int(limit.value)
+    return _MAX_TIMEOUT_MS if limit is None or limit.value is None else int(limit.value)
 
 
 class RefusedRow(errors.JobError):
@@ -237,6 +237,7 @@ class StateLog(Generic[StateT]):
             raise RefusedRow(row) from error
         ends = self._uncommitted.setdefault(topic, {})
         for partition, part in sent.partitions.items():
+            assert part.last_offset is not None, "a transactional producer always receives offsets"
             ends[partition] = part.last_offset + 1
 
     def send(self, topic: str, table: pa.Table, **options: Any) -> None:

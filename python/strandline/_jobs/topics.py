@@ -38,7 +38,8 @@ def exists(client: Connected, topic: str) -> bool:
 def configs_of(client: Connected, topic: str) -> dict[str, str]:
     """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
     try:
-        return {name: entry.value for name, entry in client.topic(topic).configs().items()}
+        entries = client.topic(topic).configs()
+        return {name: entry.value for name, entry in entries.items() if entry.value is not None}
     except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError):
         return {}
 

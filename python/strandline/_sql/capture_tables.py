@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from strandline._sql.capture_state import CaptureState
     from strandline._sql.syntax import Name
-    from strandline._strandline import NativeScan, Topic
+    from strandline._strandline import DataDirTopic, NativeScan, Topic
 
 _ARROW_TYPES = {
     types.BOOLEAN: pa.bool_(),
@@ -109,7 +109,7 @@ def _arrow_type(column: Column) -> pa.DataType:
 
 
 def _rows(
-    title: str, columns: dict[str, Column], topic: Topic, records: NativeScan, names: list[str]
+    title: str, columns: dict[str, Column], topic: Topic | DataDirTopic, records: NativeScan, names: list[str]
 ) -> Iterator[pa.RecordBatch]:
     scan = latest.shaped(
         topic,

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     import pyarrow
 
-    from strandline._strandline import NativeScan, Topic
+    from strandline._strandline import DataDirTopic, NativeScan, Topic
 
 
 class NotReady(JobError):
@@ -29,7 +29,7 @@ class JobTable(NamedTuple):
     schema: pyarrow.Schema
     # Takes the topic, records of it that are no tombstones, and the names of columns. Returns a row with those columns
     # for each record, in the order of the records.
-    rows: Callable[[Topic, NativeScan, list[str]], Iterable[pyarrow.RecordBatch]]
+    rows: Callable[[Topic | DataDirTopic, NativeScan, list[str]], Iterable[pyarrow.RecordBatch]]
     # DuckDB's type of each column that needs a cast from its type in `schema`.
     sql_types: Mapping[str, str] = {}
 

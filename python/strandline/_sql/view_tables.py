@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._sql.syntax import Name
-    from strandline._strandline import NativeScan, Topic
+    from strandline._strandline import DataDirTopic, NativeScan, Topic
 
 
 class ViewState(State, total=False):
@@ -68,7 +68,7 @@ def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, s
 
 
 def _rows(
-    schema: pa.Schema, value_format: str, topic: Topic, records: NativeScan, names: list[str]
+    schema: pa.Schema, value_format: str, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]
 ) -> Iterator[pa.RecordBatch]:
     chosen = pa.schema([schema.field(name) for name in names])
     columns: Any = {name: f"value.{name}" for name in names}

@@ -6,7 +6,7 @@ import base64
 import logging
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -202,7 +202,12 @@ class Reader:
         """Whether the columns of the input are known."""
         return self.fields is not None or not self._has_fields
 
-    def bounds(self, start: Any = "earliest", end: Any = "latest", isolation_level: str = "read_committed") -> Ranges:
+    def bounds(
+        self,
+        start: Any = "earliest",
+        end: Any = "latest",
+        isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
+    ) -> Ranges:
         """Return the offsets between two positions, by partition."""
         scan = self.topic.scan(
             start, end, partitions=self.partitions, columns=["offset"], isolation_level=isolation_level

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import Upstream
+    from strandline.typing import KeyReading
 
 # Into how many slices the rows are cut for the check.
 PIECES = 5
@@ -91,7 +92,7 @@ def _table(reader: Reader) -> pa.Table:
             raise
     # Any topic has the columns of records.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
-    key = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
+    key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
     records = (
         other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
     )

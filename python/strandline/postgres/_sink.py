@@ -10,7 +10,7 @@ import json
 import time
 from contextlib import closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import psycopg
 import pyarrow as pa
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
     from strandline.postgres._upstream import Upstream
     from strandline.scan import Scan
+    from strandline.typing import ValueReading
 
 # The time after which an idle sink looks at its state, in seconds.
 CHORES = 5.0
@@ -112,7 +113,7 @@ class SinkRunner(DatabaseRunner):
             names = upstream.columns
         if not names:
             with suppress(errors.KafkaError, ValueError):
-                scanned = self.topic.scan(value_format=spec.value_format).columns
+                scanned = self.topic.scan(value_format=cast("ValueReading", spec.value_format)).columns
                 own = [*OF_RECORDS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
                 names = [name.removeprefix("value.") for name in scanned if name not in own]
         parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
