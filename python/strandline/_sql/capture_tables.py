@@ -70,6 +70,7 @@ def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
         schema=pa.schema([(name, _arrow_type(column)) for name, column in columns.items()]),
         rows=partial(_rows, f"{job}.{title}", columns),
         sql_types={name: _SQL_TYPES[kind] for name, kind in bases.items() if kind in _SQL_TYPES},
+        key=tuple(saved["key"]),
     )
 
 

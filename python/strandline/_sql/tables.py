@@ -32,6 +32,8 @@ class JobTable(NamedTuple):
     rows: Callable[[Topic | DataDirTopic, NativeScan, list[str]], Iterable[pyarrow.RecordBatch]]
     # DuckDB's type of each column that needs a cast from its type in `schema`.
     sql_types: Mapping[str, str] = {}
+    # The columns that identify a row; `None` if the checkpoint does not list them.
+    key: tuple[str, ...] | None = None
 
     def columns(self, wanted: Collection[str] | None) -> list[str]:
         """Return its columns among these names in lower case, but at least one; `None` means all."""

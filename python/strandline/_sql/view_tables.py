@@ -36,6 +36,8 @@ class ViewState(State, total=False):
     ends: dict[str, int]
     # The name and DuckDB's type of each column.
     columns: list[list[str]]
+    # The key columns. Checkpoints written by earlier releases lack them.
+    key: list[str]
     value_format: str
     # The offsets of the inputs that the result includes, by topic and partition. They only show the lag.
     offsets: dict[str, dict[str, int]]
@@ -52,7 +54,8 @@ def table_of(job: str, state: ViewState, rest: Name) -> JobTable | None:
         raise NotReady(f"view {job!r} has no result yet: its run has not finished a first step")
     schema, sql_types = _types(tuple((name, kind) for name, kind in state["columns"]))
     ends = {int(partition): end for partition, end in state["ends"].items()}
-    return JobTable(job, state["id"], ends, schema, partial(_rows, schema, state["value_format"]), sql_types)
+    key = tuple(state["key"]) if "key" in state else None
+    return JobTable(job, state["id"], ends, schema, partial(_rows, schema, state["value_format"]), sql_types, key)
 
 
 @lru_cache(maxsize=64)

@@ -335,6 +335,7 @@ class Steps:
             "id": self._lineage.saved_id,
             "ends": {str(partition): end for partition, end in log.written_ends(name).items()},
             "columns": result.columns,
+            "key": [results.column_of(result.rows.column_names, name, "key") for name in self._spec.key],
             "value_format": self._spec.value_format,
             "offsets": _by_topic(offsets),
         }
