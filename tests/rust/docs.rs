@@ -13,7 +13,7 @@ use strandline_metrics::table;
 fn apis() -> String {
     let mut apis: Vec<_> = served_apis().collect();
     apis.sort_unstable();
-    let mut table = String::from("| key | API | versions |\n|---:|---|---|\n");
+    let mut table = String::from("| Key | API | Versions |\n|---:|---|---|\n");
     for api in apis {
         let spec = api.spec();
         writeln!(table, "| {} | {} | {} |", spec.key, spec.name, versions(spec.served.min, spec.served.max)).unwrap();
@@ -59,6 +59,7 @@ fn the_tables_of_the_docs_are_those_of_the_code() {
         ("group", Scope::Group),
         ("client-metrics", Scope::ClientMetrics),
         ("broker", Scope::Broker),
+        ("client", Scope::Client),
         ("producer", Scope::Producer),
         ("consumer", Scope::Consumer),
     ];

@@ -17,10 +17,10 @@ keys! {
 
     /// How often the clients push their metrics. If several subscriptions match a client, the shortest interval applies.
     INTERVAL_MS: IntMs = "interval.ms", (5 * MINUTE), Between(100, 3_600_000), Medium, Honoured, ClusterWide;
-    /// The metrics that the clients push: the beginnings of their names, such as org.apache.kafka.producer., or * for all.
+    /// Prefixes of the metric names to push, such as `org.apache.kafka.producer.`, or `*` for all.
     METRICS: List = "metrics", (""), Any, Medium, Honoured, ClusterWide;
-    /// Which clients push them, as NAME=PATTERN: all of the patterns must match. Names are client_id,
-    /// client_instance_id, client_software_name, client_software_version, client_source_address and client_source_port.
+    /// `NAME=PATTERN` filters, all of which a client must match. Valid names are `client_id`, `client_instance_id`,
+    /// `client_software_name`, `client_software_version`, `client_source_address` and `client_source_port`.
     MATCH: List = "match", (""), Any, Medium, Honoured, ClusterWide;
 }
 

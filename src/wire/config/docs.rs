@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::all;
-use super::key::{KeyDef, Scope, Support, Unit, Update};
+use super::key::{KeyDef, Range, Scope, Support, Unit, Update};
 use super::value::Literal;
 
 /// The scopes whose keys are documented, with the name of their owners.
@@ -17,20 +17,22 @@ const SCOPES: [(Scope, &str); 6] = [
     (Scope::Consumer, "consumers"),
 ];
 
-/// Returns the keys of a scope that have an effect, as a Markdown table: name, type, default, range, when it may change,
-/// text.
+/// Returns a scope's supported keys as a Markdown table. Keys common to all clients appear only under [`Scope::Client`].
 pub fn markdown(scope: Scope) -> String {
-    let mut keys: Vec<_> = all(scope).filter(|def| def.support == Support::Honoured).collect();
+    let mut keys: Vec<_> = all(scope).filter(|def| def.scope == scope && def.support == Support::Honoured).collect();
     keys.sort_by_key(|def| def.name);
-    // Clients read their keys only when they are created.
-    let has_changes = !matches!(scope, Scope::Producer | Scope::Consumer | Scope::Client | Scope::Admin);
+    // Only broker keys differ in their update mode.
+    let has_changes = scope == Scope::Broker;
     let mut page = match has_changes {
-        true => "| key | type | default | may be | changes | what it does |\n|---|---|---|---|---|---|\n".to_owned(),
-        false => "| key | type | default | may be | what it does |\n|---|---|---|---|---|\n".to_owned(),
+        true => {
+            "| Key | Type | Default | Valid values | Update | Description |\n|---|---|---|---|---|---|\n".to_owned()
+        }
+        false => "| Key | Type | Default | Valid values | Description |\n|---|---|---|---|---|\n".to_owned(),
     };
     for def in keys {
         let changes = if has_changes { format!("{} | ", changes(def)) } else { String::new() };
-        let (name, kind, range, text) = (def.name, kind(def), def.range.text(def.unit), def.text.trim());
+        let range = if def.range == Range::Any { String::new() } else { def.range.text(def.unit) };
+        let (name, kind, text) = (def.name, kind(def), def.text.trim());
         // Writing to a String cannot fail.
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {changes}{text} |", default(def));
     }
@@ -54,7 +56,7 @@ pub fn without_effect() -> String {
             }
         }
     }
-    let mut page = String::from("| key | of | in Kafka | here |\n|---|---|---|---|\n");
+    let mut page = String::from("| Key | Applies to | In Kafka | In Strandline |\n|---|---|---|---|\n");
     for ((name, here), owners) in rows {
         let text = texts.get(name).copied().unwrap_or_default();
         let _ = writeln!(page, "| `{name}` | {} | {text} | {here} |", owners.join(", "));
@@ -73,20 +75,20 @@ fn kind(def: &KeyDef) -> String {
 
 fn default(def: &KeyDef) -> String {
     match (&def.default, def.default_text()) {
-        (Literal::Required, _) => "none: must be set".to_owned(),
-        (_, None) => "not set".to_owned(),
+        (Literal::Required, _) => "required".to_owned(),
+        (_, None) => "unset".to_owned(),
         (_, Some(text)) if text.is_empty() => "empty".to_owned(),
         (_, Some(text)) => format!("`{text}`"),
     }
 }
 
-/// Returns when a key of the cluster may change.
+/// Returns the update mode of a broker key.
 fn changes(def: &KeyDef) -> &'static str {
-    match (def.scope, def.update) {
-        (Scope::Broker, Update::ReadOnly) => "by a restart",
-        (Scope::Broker, Update::PerBroker) => "while running, per broker",
-        (Scope::Broker, Update::PerListener) => "while running, per listener",
-        (Scope::Broker, Update::OnlyWhileRunning) => "only while running",
-        _ => "while running",
+    match def.update {
+        Update::ReadOnly => "restart",
+        Update::PerBroker => "per-broker",
+        Update::PerListener => "per-listener",
+        Update::OnlyWhileRunning => "dynamic-only",
+        Update::ClusterWide => "dynamic",
     }
 }

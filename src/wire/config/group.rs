@@ -20,13 +20,13 @@ keys! {
     /// A group's keys.
     Group TABLE;
 
-    /// The time without a heartbeat after which a member is removed.
+    /// Time without a heartbeat before a consumer group member is removed.
     CONSUMER_SESSION_TIMEOUT_MS: IntMs = "consumer.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::GROUP_CONSUMER_SESSION_TIMEOUT_MS.name())];
-    /// The time between heartbeats of a member.
+    /// Heartbeat interval for the consumer group.
     CONSUMER_HEARTBEAT_INTERVAL_MS: IntMs = "consumer.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name())];
-    /// The shortest time between two assignments.
+    /// Minimum time between consumer group assignments.
     CONSUMER_ASSIGNMENT_INTERVAL_MS: IntMs = "consumer.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS.name())];
 }

@@ -29,38 +29,38 @@ macro_rules! names {
 }
 
 names! {
-    "protocol": "security.protocol", "security.protocol", "security.protocol", "security_protocol";
+    "Protocol": "security.protocol", "security.protocol", "security.protocol", "security_protocol";
     "CA certificates": "ssl.truststore.location", "ssl.truststore.location", "ssl.ca.location", "ssl_cafile";
-    "password of that file": "ssl.truststore.password", "ssl.truststore.password", "", "";
-    "CA certificates as text": "ssl.truststore.certificates", "ssl.truststore.certificates", "ssl.ca.pem", "";
-    "own certificate and key": "ssl.keystore.location", "ssl.keystore.location", "ssl.keystore.location", "";
-    "password of that file": "ssl.keystore.password", "ssl.keystore.password", "ssl.keystore.password", "";
-    "own certificate": "ssl.certificate.location", "ssl.keystore.location", "ssl.certificate.location", "ssl_certfile";
-    "own key": "ssl.key.location", "ssl.keystore.location", "ssl.key.location", "ssl_keyfile";
-    "own certificate as text": "ssl.keystore.certificate.chain", "ssl.keystore.certificate.chain", "ssl.certificate.pem", "";
-    "own key as text": "ssl.keystore.key", "ssl.keystore.key", "ssl.key.pem", "";
-    "password of an encrypted key": "ssl.key.password", "ssl.key.password", "ssl.key.password", "ssl_password";
-    "check of the broker's name": "ssl.endpoint.identification.algorithm", "ssl.endpoint.identification.algorithm",
+    "Truststore password": "ssl.truststore.password", "ssl.truststore.password", "", "";
+    "CA certificates (PEM text)": "ssl.truststore.certificates", "ssl.truststore.certificates", "ssl.ca.pem", "";
+    "Keystore": "ssl.keystore.location", "ssl.keystore.location", "ssl.keystore.location", "";
+    "Keystore password": "ssl.keystore.password", "ssl.keystore.password", "ssl.keystore.password", "";
+    "Client certificate": "ssl.certificate.location", "ssl.keystore.location", "ssl.certificate.location", "ssl_certfile";
+    "Private key": "ssl.key.location", "ssl.keystore.location", "ssl.key.location", "ssl_keyfile";
+    "Client certificate (PEM text)": "ssl.keystore.certificate.chain", "ssl.keystore.certificate.chain", "ssl.certificate.pem", "";
+    "Private key (PEM text)": "ssl.keystore.key", "ssl.keystore.key", "ssl.key.pem", "";
+    "Private key password": "ssl.key.password", "ssl.key.password", "ssl.key.password", "ssl_password";
+    "Hostname verification": "ssl.endpoint.identification.algorithm", "ssl.endpoint.identification.algorithm",
         "ssl.endpoint.identification.algorithm", "";
-    "check of the broker's certificate": "enable.ssl.certificate.verification", "", "enable.ssl.certificate.verification", "";
-    "cipher suites": "ssl.cipher.suites", "ssl.cipher.suites", "ssl.cipher.suites", "ssl_ciphers";
-    "mechanism": "sasl.mechanism", "sasl.mechanism", "sasl.mechanisms", "sasl_mechanism";
-    "user": "sasl.username", "username in sasl.jaas.config", "sasl.username", "sasl_plain_username";
-    "password": "sasl.password", "password in sasl.jaas.config", "sasl.password", "sasl_plain_password";
-    "login by delegation token": "sasl.tokenauth", "tokenauth in sasl.jaas.config", "", "";
-    "token endpoint": "sasl.oauthbearer.token.endpoint.url", "sasl.oauthbearer.token.endpoint.url",
+    "Certificate verification": "enable.ssl.certificate.verification", "", "enable.ssl.certificate.verification", "";
+    "Cipher suites": "ssl.cipher.suites", "ssl.cipher.suites", "ssl.cipher.suites", "ssl_ciphers";
+    "SASL mechanism": "sasl.mechanism", "sasl.mechanism", "sasl.mechanisms", "sasl_mechanism";
+    "Username": "sasl.username", "username in sasl.jaas.config", "sasl.username", "sasl_plain_username";
+    "Password": "sasl.password", "password in sasl.jaas.config", "sasl.password", "sasl_plain_password";
+    "Delegation token login": "sasl.tokenauth", "tokenauth in sasl.jaas.config", "", "";
+    "OAuth token endpoint": "sasl.oauthbearer.token.endpoint.url", "sasl.oauthbearer.token.endpoint.url",
         "sasl.oauthbearer.token.endpoint.url", "";
-    "client id there": "sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.credentials.client.id",
+    "OAuth client ID": "sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.credentials.client.id",
         "sasl.oauthbearer.client.id", "";
-    "client secret there": "sasl.oauthbearer.client.credentials.client.secret",
+    "OAuth client secret": "sasl.oauthbearer.client.credentials.client.secret",
         "sasl.oauthbearer.client.credentials.client.secret", "sasl.oauthbearer.client.secret", "";
-    "scope there": "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "";
-    "extensions": "sasl.oauthbearer.extensions", "extension_NAME in sasl.jaas.config", "sasl.oauthbearer.extensions", "";
+    "OAuth scope": "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "";
+    "SASL extensions": "sasl.oauthbearer.extensions", "extension_NAME in sasl.jaas.config", "sasl.oauthbearer.extensions", "";
     "Kerberos service": "sasl.kerberos.service.name", "sasl.kerberos.service.name", "sasl.kerberos.service.name",
         "sasl_kerberos_service_name";
-    "host in its principal": "sasl.kerberos.domain.name", "", "", "sasl_kerberos_domain_name";
-    "keytab": "sasl.kerberos.keytab", "keyTab in sasl.jaas.config", "sasl.kerberos.keytab", "";
-    "own principal": "sasl.kerberos.principal", "principal in sasl.jaas.config", "sasl.kerberos.principal", "";
+    "Kerberos hostname": "sasl.kerberos.domain.name", "", "", "sasl_kerberos_domain_name";
+    "Keytab": "sasl.kerberos.keytab", "keyTab in sasl.jaas.config", "sasl.kerberos.keytab", "";
+    "Client principal": "sasl.kerberos.principal", "principal in sasl.jaas.config", "sasl.kerberos.principal", "";
 }
 
 /// The Python arguments with dots for underscores: a keyword argument is looked up in this form.
@@ -103,7 +103,7 @@ pub fn others() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// Returns the table as Markdown.
 pub fn markdown() -> String {
     let mut page = String::from(
-        "| setting | Strandline in Python | Java | librdkafka | kafka-python, aiokafka |\n|---|---|---|---|---|\n",
+        "| Setting | Strandline in Python | Java | librdkafka | kafka-python, aiokafka |\n|---|---|---|---|---|\n",
     );
     let code = |name: &str| match name.split_once(' ') {
         _ if name.is_empty() => "—".to_owned(),

@@ -11,21 +11,21 @@ use super::value::{Bool, Class, DAY, Double, HOUR, Int, IntMs, Kind, List, Long,
 use super::values::Values;
 
 /// The reason for keys that choose between implementations of TLS in Java.
-const JAVA_TLS: Support = NoEffect("it chooses parts of Java's TLS, and there is no Java here");
+const JAVA_TLS: Support = NoEffect("it applies only to Java");
 /// The reason for keys of tokens that only brokers check.
-const BROKERS_CHECK: Support = NoEffect("only brokers check tokens");
+const BROKERS_CHECK: Support = NoEffect("only brokers validate tokens");
 
 /// For keys with the format of a file: its content says the same.
 const FOUND: Support = Honoured;
 /// The reason for keys about when a token is replaced.
-const RENEWED: Support = NoEffect("a token is replaced by the next login after 80 percent of its lifetime");
+const RENEWED: Support = NoEffect("tokens are refreshed at the first login after 80% of their lifetime");
 /// The reason for keys about retries at the token endpoint.
-const RETRIED: Support = NoEffect("a failed login is repeated after reconnect.backoff.ms");
+const RETRIED: Support = NoEffect("a failed login is retried after reconnect.backoff.ms");
 
 /// The reason for keys about when Kerberos tickets are replaced.
-const TICKETS: Support = NoEffect("each login takes a valid ticket from the keytab or the ticket cache");
+const TICKETS: Support = NoEffect("each login obtains a ticket from the keytab or ticket cache");
 /// The reason for keys that restrict changed certificates.
-const CHANGES: Support = NoEffect("a changed certificate is always accepted");
+const CHANGES: Support = NoEffect("a replacement certificate is always accepted");
 
 /// The login modules of Java that a client accepts for OAUTHBEARER, because it does what they do.
 const TOKEN_HANDLERS: &[&str] = &[
@@ -117,134 +117,135 @@ keys! {
 
     /// The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
     SASL_MECHANISM: Text = "sasl.mechanism", ("GSSAPI"), Any, Medium, Honoured;
-    /// The user, for PLAIN and SCRAM (librdkafka's key).
+    /// Username for PLAIN and SCRAM (from librdkafka).
     SASL_USERNAME: Option<Text> = "sasl.username", (null), Any, Medium, Honoured;
-    /// The password, for PLAIN and SCRAM (librdkafka's key).
+    /// Password for PLAIN and SCRAM (from librdkafka).
     SASL_PASSWORD: Option<Password> = "sasl.password", (null), Any, Medium, Honoured;
-    /// Whether the user is the id of a delegation token, and the password its HMAC, for SCRAM.
+    /// Whether the SCRAM username and password are a delegation token's ID and HMAC.
     SASL_TOKENAUTH: Bool = "sasl.tokenauth", (false), Any, Medium, Honoured;
-    /// The JAAS config as Java writes it: a module with its options, such as `username` and `password`.
+    /// JAAS configuration in Java syntax: a login module and its options, such as `username` and `password`.
     SASL_JAAS_CONFIG: Option<Password> = "sasl.jaas.config", (null), Any, Medium, Honoured;
-    /// The Java class that gets tokens. Only Kafka's own are accepted, because the client does the same.
+    /// Java class that retrieves tokens. Only Kafka's built-in handlers are accepted, because Strandline reimplements
+    /// them.
     SASL_LOGIN_CALLBACK_HANDLER_CLASS: Option<Class> = "sasl.login.callback.handler.class", (null), OneOf(TOKEN_HANDLERS),
         Medium, Honoured;
-    /// The URL that returns tokens for the client's id and secret.
+    /// URL of the OAuth token endpoint.
     SASL_OAUTHBEARER_TOKEN_ENDPOINT_URL: Option<Text> = "sasl.oauthbearer.token.endpoint.url", (null), Any, Medium, Honoured;
-    /// The client's id at the token endpoint.
+    /// OAuth client ID.
     SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_ID: Option<Text> = "sasl.oauthbearer.client.credentials.client.id", (null), Any,
         Medium, Honoured;
-    /// The client's secret at the token endpoint.
+    /// OAuth client secret.
     SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_SECRET: Option<Password> = "sasl.oauthbearer.client.credentials.client.secret",
         (null), Any, Medium, Honoured;
-    /// The scope that the client requests at the token endpoint.
+    /// OAuth scope to request.
     SASL_OAUTHBEARER_SCOPE: Option<Text> = "sasl.oauthbearer.scope", (null), Any, Medium, Honoured;
-    /// SASL extensions, as name=value pairs (librdkafka's key).
+    /// SASL extensions, as `name=value` pairs (from librdkafka).
     SASL_OAUTHBEARER_EXTENSIONS: List = "sasl.oauthbearer.extensions", (""), Any, Low, Honoured;
-    /// Whether the id and the secret are encoded as in a URL before they are sent.
+    /// Whether to URL-encode the client ID and secret.
     SASL_OAUTHBEARER_HEADER_URLENCODE: Bool = "sasl.oauthbearer.header.urlencode", (false), Any, Low, Honoured;
-    /// How long the token endpoint may take to respond; 10 s if it is not set.
+    /// Timeout for token endpoint requests. Defaults to 10 seconds.
     SASL_LOGIN_READ_TIMEOUT_MS: Option<IntMs> = "sasl.login.read.timeout.ms", (null), Any, Low, Honoured;
-    /// How long connecting to the token endpoint may take.
+    /// Connection timeout for the token endpoint.
     SASL_LOGIN_CONNECT_TIMEOUT_MS: Option<IntMs> = "sasl.login.connect.timeout.ms", (null), Any, Low,
         NoEffect("sasl.login.read.timeout.ms limits the whole request");
 
-    /// The first part of the brokers' Kerberos principal; `kafka` if it is not set.
+    /// Service name in the brokers' Kerberos principal. Defaults to `kafka`.
     SASL_KERBEROS_SERVICE_NAME: Option<Text> = "sasl.kerberos.service.name", (null), Any, Medium, Honoured;
-    /// The keytab with which the client gets Kerberos tickets. Without it the ticket cache is used (librdkafka's key).
+    /// Path to the client's keytab (from librdkafka). If unset, the ticket cache is used.
     SASL_KERBEROS_KEYTAB: Option<Text> = "sasl.kerberos.keytab", (null), Any, Medium, Honoured;
-    /// The client's Kerberos principal; by default the first one of the keytab or the ticket cache (librdkafka's key).
+    /// The client's Kerberos principal (from librdkafka). Defaults to the first principal in the keytab or ticket
+    /// cache.
     SASL_KERBEROS_PRINCIPAL: Option<Text> = "sasl.kerberos.principal", (null), Any, Medium, Honoured;
-    /// The host in the Kerberos principal of all brokers; by default each broker's own (kafka-python's key).
+    /// Hostname in the brokers' Kerberos principal (from kafka-python). Defaults to each broker's hostname.
     SASL_KERBEROS_DOMAIN_NAME: Option<Text> = "sasl.kerberos.domain.name", (null), Any, Low, Honoured;
-    /// The program that gets Kerberos tickets.
+    /// Path to the `kinit` command.
     SASL_KERBEROS_KINIT_CMD: Text = "sasl.kerberos.kinit.cmd", ("/usr/bin/kinit"), Any, Low, TICKETS;
-    /// The shortest time between two Kerberos logins.
+    /// Minimum time between Kerberos logins.
     SASL_KERBEROS_MIN_TIME_BEFORE_RELOGIN: Long = "sasl.kerberos.min.time.before.relogin", (60_000), Any, Low, TICKETS;
-    /// The random part of the time after which a Kerberos ticket is renewed.
+    /// Random jitter added to the ticket renewal time.
     SASL_KERBEROS_TICKET_RENEW_JITTER: Double = "sasl.kerberos.ticket.renew.jitter", (0.05), Any, Low, TICKETS;
-    /// The part of its lifetime after which a Kerberos ticket is renewed.
+    /// Fraction of a ticket's lifetime after which it is renewed.
     SASL_KERBEROS_TICKET_RENEW_WINDOW_FACTOR: Double = "sasl.kerberos.ticket.renew.window.factor", (0.8), Any, Low, TICKETS;
 
-    /// The file with the certificates to trust: PEM, PKCS12 or JKS. Without it the system's certificates are trusted.
+    /// Path to the trusted certificates (PEM, PKCS12 or JKS). Defaults to the system certificates.
     SSL_TRUSTSTORE_LOCATION: Option<Text> = "ssl.truststore.location", (null), Any, High, Honoured;
-    /// The password of that file.
+    /// Truststore password.
     SSL_TRUSTSTORE_PASSWORD: Option<Password> = "ssl.truststore.password", (null), Any, High, Honoured;
-    /// The certificates to trust, as PEM text.
+    /// Trusted certificates, as PEM text.
     SSL_TRUSTSTORE_CERTIFICATES: Option<Password> = "ssl.truststore.certificates", (null), Any, High, Honoured;
-    /// The file with the client's own key and certificates: PEM, PKCS12 or JKS.
+    /// Path to the private key and certificate chain (PEM, PKCS12 or JKS).
     SSL_KEYSTORE_LOCATION: Option<Text> = "ssl.keystore.location", (null), Any, High, Honoured;
-    /// The password of that file.
+    /// Keystore password.
     SSL_KEYSTORE_PASSWORD: Option<Password> = "ssl.keystore.password", (null), Any, High, Honoured;
-    /// The client's certificates, as PEM text.
+    /// Certificate chain, as PEM text.
     SSL_KEYSTORE_CERTIFICATE_CHAIN: Option<Password> = "ssl.keystore.certificate.chain", (null), Any, High, Honoured;
-    /// The client's key, as PEM text.
+    /// Private key, as PEM text.
     SSL_KEYSTORE_KEY: Option<Password> = "ssl.keystore.key", (null), Any, High, Honoured;
-    /// The password of an encrypted key.
+    /// Password for an encrypted private key.
     SSL_KEY_PASSWORD: Option<Password> = "ssl.key.password", (null), Any, High, Honoured;
-    /// The file with the client's certificates in PEM, without the key (librdkafka's key).
+    /// Path to the client's PEM certificate chain (from librdkafka).
     SSL_CERTIFICATE_LOCATION: Option<Text> = "ssl.certificate.location", (null), Any, Medium, Honoured;
-    /// The file with the client's key in PEM (librdkafka's key).
+    /// Path to the client's PEM private key (from librdkafka).
     SSL_KEY_LOCATION: Option<Text> = "ssl.key.location", (null), Any, Medium, Honoured;
-    /// `https` compares the name in the broker's certificate with the name that the client connects to; an empty text or
-    /// `none` does not.
+    /// `https` verifies the broker's hostname against its certificate. `none` or an empty string disables the check.
     SSL_ENDPOINT_IDENTIFICATION_ALGORITHM: Text = "ssl.endpoint.identification.algorithm", ("https"),
         OneOfIgnoringCase(&["https", "none", ""]), Low, Honoured;
-    /// Whether the broker's certificate is checked at all. Without it anyone can pose as the broker (librdkafka's key).
+    /// Whether to verify the broker's certificate (from librdkafka). If disabled, anyone can impersonate the broker.
     ENABLE_SSL_CERTIFICATE_VERIFICATION: Bool = "enable.ssl.certificate.verification", (true), Any, Low, Honoured;
-    /// The versions of TLS.
+    /// Enabled TLS versions.
     SSL_ENABLED_PROTOCOLS: List = "ssl.enabled.protocols", ("TLSv1.2,TLSv1.3"), Any, Medium, Honoured;
-    /// The cipher suites, by Java's or OpenSSL's names. An empty list allows all that are safe.
+    /// Enabled cipher suites, using Java or OpenSSL names. An empty list enables all secure suites.
     SSL_CIPHER_SUITES: List = "ssl.cipher.suites", (""), Any, Low, Honoured;
-    /// The format of the truststore.
+    /// Truststore format.
     SSL_TRUSTSTORE_TYPE: Text = "ssl.truststore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, FOUND;
-    /// The format of the keystore.
+    /// Keystore format.
     SSL_KEYSTORE_TYPE: Text = "ssl.keystore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, FOUND;
-    /// The newest version of TLS.
-    SSL_PROTOCOL: Text = "ssl.protocol", ("TLSv1.3"), Any, Medium, NoEffect("ssl.enabled.protocols has the versions");
-    /// The algorithm of Java's key manager.
+    /// Highest TLS version.
+    SSL_PROTOCOL: Text = "ssl.protocol", ("TLSv1.3"), Any, Medium, NoEffect("use ssl.enabled.protocols");
+    /// Java key manager algorithm.
     SSL_KEYMANAGER_ALGORITHM: Text = "ssl.keymanager.algorithm", ("SunX509"), Any, Low, JAVA_TLS;
-    /// The algorithm of Java's trust manager.
+    /// Java trust manager algorithm.
     SSL_TRUSTMANAGER_ALGORITHM: Text = "ssl.trustmanager.algorithm", ("PKIX"), Any, Low, JAVA_TLS;
-    /// The provider of Java's TLS.
+    /// Java TLS provider.
     SSL_PROVIDER: Option<Text> = "ssl.provider", (null), Any, Medium, JAVA_TLS;
-    /// The source of random numbers in Java.
+    /// Java random number generator.
     SSL_SECURE_RANDOM_IMPLEMENTATION: Option<Text> = "ssl.secure.random.implementation", (null), Any, Low, JAVA_TLS;
-    /// Further providers of Java's cryptography.
+    /// Additional Java security providers.
     SECURITY_PROVIDERS: Option<Text> = "security.providers", (null), Any, Low, JAVA_TLS;
 
-    /// How far the clocks of the broker and the token's issuer may differ.
+    /// Allowed clock skew between the broker and the token issuer.
     SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS: Int = "sasl.oauthbearer.clock.skew.seconds", (30), Any, Low, BROKERS_CHECK;
-    /// The audience that a token must have.
+    /// Required token audience.
     SASL_OAUTHBEARER_EXPECTED_AUDIENCE: List = "sasl.oauthbearer.expected.audience", (""), Any, Low, BROKERS_CHECK;
-    /// The issuer that a token must have.
+    /// Required token issuer.
     SASL_OAUTHBEARER_EXPECTED_ISSUER: Option<Text> = "sasl.oauthbearer.expected.issuer", (null), Any, Low, BROKERS_CHECK;
-    /// How often the keys of the issuer are read again.
+    /// How often the issuer's signing keys are refreshed.
     SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS: Ms = "sasl.oauthbearer.jwks.endpoint.refresh.ms", (3600 * SECOND), Any, Low,
         BROKERS_CHECK;
-    /// The longest delay before the keys are requested again.
+    /// Maximum retry backoff for JWKS requests.
     SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MAX_MS: Ms = "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
         (10 * SECOND), Any, Low, BROKERS_CHECK;
-    /// The delay before the keys are requested again.
+    /// Initial retry backoff for JWKS requests.
     SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MS: Ms = "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", (100), Any, Low,
         BROKERS_CHECK;
-    /// The URL of the issuer's keys.
+    /// URL of the issuer's signing keys (JWKS).
     SASL_OAUTHBEARER_JWKS_ENDPOINT_URL: Option<Text> = "sasl.oauthbearer.jwks.endpoint.url", (null), Any, Medium,
         BROKERS_CHECK;
-    /// The claim with the scopes.
+    /// Claim that contains the scopes.
     SASL_OAUTHBEARER_SCOPE_CLAIM_NAME: Text = "sasl.oauthbearer.scope.claim.name", ("scope"), Any, Low, BROKERS_CHECK;
-    /// The claim with the user.
+    /// Claim that contains the username.
     SASL_OAUTHBEARER_SUB_CLAIM_NAME: Text = "sasl.oauthbearer.sub.claim.name", ("sub"), Any, Low, BROKERS_CHECK;
-    /// How long before its end a token is replaced at the latest.
+    /// Minimum time between refreshing a token and its expiry.
     SASL_LOGIN_REFRESH_BUFFER_SECONDS: Short = "sasl.login.refresh.buffer.seconds", (300), Between(0, 3_600), Low, RENEWED;
-    /// How long a token is kept at least.
+    /// Minimum time before a token is refreshed.
     SASL_LOGIN_REFRESH_MIN_PERIOD_SECONDS: Short = "sasl.login.refresh.min.period.seconds", (60), Between(0, 900), Low, RENEWED;
-    /// The part of its lifetime after which a token is replaced.
+    /// Fraction of a token's lifetime after which it is refreshed.
     SASL_LOGIN_REFRESH_WINDOW_FACTOR: Double = "sasl.login.refresh.window.factor", (0.8), Fraction(0.5, 1.0), Low, RENEWED;
-    /// The random part of that time.
+    /// Random jitter added to the token refresh time.
     SASL_LOGIN_REFRESH_WINDOW_JITTER: Double = "sasl.login.refresh.window.jitter", (0.05), Fraction(0.0, 0.25), Low, RENEWED;
-    /// The longest delay before the token endpoint is asked again.
+    /// Maximum retry backoff for token requests.
     SASL_LOGIN_RETRY_BACKOFF_MAX_MS: Ms = "sasl.login.retry.backoff.max.ms", (10 * SECOND), Any, Low, RETRIED;
-    /// The delay before the token endpoint is asked again.
+    /// Initial retry backoff for token requests.
     SASL_LOGIN_RETRY_BACKOFF_MS: Ms = "sasl.login.retry.backoff.ms", (100), Any, Low, RETRIED;
 }
 
@@ -252,37 +253,37 @@ not_yet! {
     /// The keys of TLS and SASL of every client that are not supported yet.
     Client CLIENT_REST;
 
-    /// A Java class that provides the user and the password of a login.
+    /// Java class that supplies credentials.
     "sasl.client.callback.handler.class" Class (null);
-    /// A Java class that logs in.
+    /// Java class that performs the login.
     "sasl.login.class" Class (null);
-    /// The signature algorithm of the assertion with which a client gets tokens.
+    /// Signature algorithm for the OAuth assertion.
     "sasl.oauthbearer.assertion.algorithm" Text ("RS256") OneOfIgnoringCase(&["ES256", "RS256"]);
-    /// The audience in the assertion with which a client gets tokens.
+    /// Audience of the OAuth assertion.
     "sasl.oauthbearer.assertion.claim.aud" Text (null);
-    /// How long the assertion with which a client gets tokens is valid.
+    /// Lifetime of the OAuth assertion.
     "sasl.oauthbearer.assertion.claim.exp.seconds" Int (300) Between(0, 86_400);
-    /// The issuer in the assertion with which a client gets tokens.
+    /// Issuer of the OAuth assertion.
     "sasl.oauthbearer.assertion.claim.iss" Text (null);
-    /// Whether the assertion with which a client gets tokens has an id.
+    /// Whether the OAuth assertion includes an ID.
     "sasl.oauthbearer.assertion.claim.jti.include" Bool (false);
-    /// How long before its creation the assertion with which a client gets tokens is valid.
+    /// How far the OAuth assertion's validity is backdated.
     "sasl.oauthbearer.assertion.claim.nbf.seconds" Int (60) Between(0, 3_600);
-    /// The subject in the assertion with which a client gets tokens.
+    /// Subject of the OAuth assertion.
     "sasl.oauthbearer.assertion.claim.sub" Text (null);
-    /// A file with a finished assertion with which a client gets tokens.
+    /// Path to a pregenerated OAuth assertion.
     "sasl.oauthbearer.assertion.file" Text (null);
-    /// The key that signs the assertion with which a client gets tokens.
+    /// Path to the assertion signing key.
     "sasl.oauthbearer.assertion.private.key.file" Text (null);
-    /// The password of the key in `sasl.oauthbearer.assertion.private.key.file`.
+    /// Passphrase for the assertion signing key.
     "sasl.oauthbearer.assertion.private.key.passphrase" Password (null);
-    /// A file with more claims for the assertion with which a client gets tokens.
+    /// Path to additional assertion claims.
     "sasl.oauthbearer.assertion.template.file" Text (null);
-    /// A Java class that gets tokens.
+    /// Java class that retrieves tokens.
     "sasl.oauthbearer.jwt.retriever.class" Class ("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever");
-    /// A Java class that checks tokens.
+    /// Java class that validates tokens.
     "sasl.oauthbearer.jwt.validator.class" Class ("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator");
-    /// A Java class that creates TLS connections.
+    /// Java class that creates TLS connections.
     "ssl.engine.factory.class" Class (null);
 }
 
@@ -292,42 +293,43 @@ keys! {
 
     /// The mechanisms that a listener offers: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, and GSSAPI for Kerberos.
     SASL_ENABLED_MECHANISMS: List = "sasl.enabled.mechanisms", ("GSSAPI"), Any, Medium, Honoured;
-    /// The mechanism by which this broker logs in to other brokers.
+    /// SASL mechanism for connections to other brokers.
     SASL_MECHANISM_INTER_BROKER_PROTOCOL: Text = "sasl.mechanism.inter.broker.protocol", ("GSSAPI"), Any, Medium, Honoured;
-    /// The mechanism by which this node logs in to controllers.
+    /// SASL mechanism for connections to controllers.
     SASL_MECHANISM_CONTROLLER_PROTOCOL: Text = "sasl.mechanism.controller.protocol", ("GSSAPI"), Any, Medium, Honoured;
-    /// The Java class that checks logins. Only Kafka's own for tokens are accepted; one of them accepts tokens without a
-    /// signature.
+    /// Java class that validates credentials. Only Kafka's built-in token validators are accepted. The unsecured
+    /// validator allows unsigned tokens.
     SASL_SERVER_CALLBACK_HANDLER_CLASS: Option<Class> = "sasl.server.callback.handler.class", (null), OneOf(TOKEN_VALIDATORS),
         Medium, Honoured;
-    /// The largest message of a login.
+    /// Maximum message size during authentication.
     SASL_SERVER_MAX_RECEIVE_SIZE: Int = "sasl.server.max.receive.size", (524_288), Any, Medium, Honoured;
-    /// Whether clients must have a certificate: `required`, `requested` (it is checked if they have one) or `none`.
+    /// Whether clients must present a certificate. With `requested`, a certificate is optional but verified if
+    /// presented.
     SSL_CLIENT_AUTH: Text = "ssl.client.auth", ("none"), OneOf(&["required", "requested", "none"]), Medium, Honoured;
-    /// How the subject of a client's certificate becomes its user: `RULE:pattern/replacement/` and `DEFAULT`.
+    /// Rules that map a client certificate's subject to a username: `RULE:pattern/replacement/` or `DEFAULT`.
     SSL_PRINCIPAL_MAPPING_RULES: Text = "ssl.principal.mapping.rules", ("DEFAULT"), Any, Medium, Honoured;
-    /// Whether a changed certificate may have another subject.
+    /// Whether a replacement certificate can change the subject.
     SSL_ALLOW_DN_CHANGES: Bool = "ssl.allow.dn.changes", (false), Any, Low, CHANGES;
-    /// Whether a changed certificate may lack names of the old one.
+    /// Whether a replacement certificate can drop subject alternative names.
     SSL_ALLOW_SAN_CHANGES: Bool = "ssl.allow.san.changes", (false), Any, Low, CHANGES;
-    /// The protocol between brokers, if no `inter.broker.listener.name` is set: the listener with this protocol is used.
+    /// Selects the inter-broker listener by protocol, if `inter.broker.listener.name` is not set.
     SECURITY_INTER_BROKER_PROTOCOL: Text = "security.inter.broker.protocol", ("PLAINTEXT"),
         OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), Medium, Honoured;
-    /// How long a login lasts. Clients log in again on the same connection before that; 0 means that it has no end.
+    /// SASL session lifetime. Clients reauthenticate on the same connection before it expires. 0 disables expiry.
     CONNECTIONS_MAX_REAUTH_MS: Ms = "connections.max.reauth.ms", (0), Any, Medium, Honoured;
-    /// The delay before a failed login is answered, which slows down guessing.
+    /// Delay before responding to failed authentication, to slow down password guessing.
     CONNECTION_FAILED_AUTHENTICATION_DELAY_MS: IntMs = "connection.failed.authentication.delay.ms", (100), AtLeast(0), Low,
         Honoured;
-    /// The key with which delegation tokens are signed, the same on every node. Without it they are disabled.
+    /// Secret that signs delegation tokens. Must match on all nodes. If unset, tokens are disabled.
     DELEGATION_TOKEN_SECRET_KEY: Option<Password> = "delegation.token.secret.key", (null), Any, Medium, Honoured;
-    /// The longest lifetime of a delegation token. It cannot be renewed beyond that.
+    /// Maximum lifetime of a delegation token, including renewals.
     DELEGATION_TOKEN_MAX_LIFETIME_MS: Ms = "delegation.token.max.lifetime.ms", (7 * DAY), AtLeast(1), Medium, Honoured;
     /// How long a delegation token is valid before it must be renewed.
     DELEGATION_TOKEN_EXPIRY_TIME_MS: Ms = "delegation.token.expiry.time.ms", (DAY), AtLeast(1), Medium, Honoured;
-    /// How often expired delegation tokens are deleted. They are refused as soon as they have expired.
+    /// How often expired delegation tokens are deleted. Tokens are rejected as soon as they expire.
     DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS: Ms = "delegation.token.expiry.check.interval.ms", (HOUR), AtLeast(1), Low,
         Honoured;
-    /// How a Kerberos principal becomes a user: `DEFAULT`, and rules such as `RULE:[2:$1@$0]s/@REALM//`.
+    /// Rules that map a Kerberos principal to a username, such as `DEFAULT` or `RULE:[2:$1@$0]s/@REALM//`.
     SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES: List = "sasl.kerberos.principal.to.local.rules", ("DEFAULT"), Any, Medium,
         Honoured;
 }
@@ -369,8 +371,8 @@ shared! {
     SASL_OAUTHBEARER_EXPECTED_AUDIENCE (Honoured);
     SASL_OAUTHBEARER_EXPECTED_ISSUER (Honoured);
     SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS (Honoured);
-    SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MAX_MS (NoEffect("after a failure the keys are requested again in 10 s"));
-    SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MS (NoEffect("after a failure the keys are requested again in 10 s"));
+    SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MAX_MS (NoEffect("failed requests are retried after 10 s"));
+    SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MS (NoEffect("failed requests are retried after 10 s"));
     SASL_OAUTHBEARER_JWKS_ENDPOINT_URL (Honoured);
     SASL_OAUTHBEARER_SCOPE;
     SASL_OAUTHBEARER_SCOPE_CLAIM_NAME (NoEffect("scopes are not checked"));

@@ -17,68 +17,68 @@ keys! {
     /// The broker's keys.
     Broker BROKER;
 
-    /// How long a member of a share group may stay silent before it is removed.
+    /// Time without a heartbeat before a share group member is removed.
     SESSION_TIMEOUT_MS: IntMs = "group.share.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The lowest session timeout that a share group may set.
+    /// Lower bound for `share.session.timeout.ms`.
     MIN_SESSION_TIMEOUT_MS: IntMs = "group.share.min.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The highest session timeout that a share group may set.
+    /// Upper bound for `share.session.timeout.ms`.
     MAX_SESSION_TIMEOUT_MS: IntMs = "group.share.max.session.timeout.ms", (60 * SECOND), AtLeast(1), Medium, Honoured;
-    /// How often members of a share group send heartbeats. While partitions are assigned, they send them more often.
+    /// Heartbeat interval for share groups. Heartbeats are more frequent during assignment.
     HEARTBEAT_INTERVAL_MS: IntMs = "group.share.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The lowest heartbeat interval that a share group may set.
+    /// Lower bound for `share.heartbeat.interval.ms`.
     MIN_HEARTBEAT_INTERVAL_MS: IntMs = "group.share.min.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The highest heartbeat interval that a share group may set.
+    /// Upper bound for `share.heartbeat.interval.ms`.
     MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.share.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The shortest time between two assignments of a share group. New members do not wait for it.
+    /// Minimum time between share group assignments. New members are assigned immediately.
     ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
-    /// The lowest assignment interval that a share group may set.
+    /// Lower bound for `share.assignment.interval.ms`.
     MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
-    /// The highest assignment interval that a share group may set.
+    /// Upper bound for `share.assignment.interval.ms`.
     MAX_ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.max.assignment.interval.ms", (15 * SECOND), AtLeast(0), Medium, Honoured;
-    /// How long a record is locked for the member that got it. Then other members get it.
+    /// How long an acquired record stays locked before it can be redelivered.
     RECORD_LOCK_DURATION_MS: IntMs = "group.share.record.lock.duration.ms", (30 * SECOND), Between(SECOND, 60 * MINUTE), Medium, Honoured;
-    /// The shortest lock that a share group may set.
+    /// Lower bound for `share.record.lock.duration.ms`.
     MIN_RECORD_LOCK_DURATION_MS: IntMs = "group.share.min.record.lock.duration.ms", (15 * SECOND), Between(SECOND, 30 * SECOND), Medium, Honoured;
-    /// The longest lock that a share group may set.
+    /// Upper bound for `share.record.lock.duration.ms`.
     MAX_RECORD_LOCK_DURATION_MS: IntMs = "group.share.max.record.lock.duration.ms", (60 * SECOND), Between(30 * SECOND, 60 * MINUTE), Medium, Honoured;
-    /// How often a record is delivered before the group gives it up.
+    /// Maximum number of delivery attempts per record.
     DELIVERY_COUNT_LIMIT: Int = "group.share.delivery.count.limit", (5), Between(2, 10), Medium, Honoured;
-    /// The lowest delivery limit that a share group may set.
+    /// Lower bound for `share.delivery.count.limit`.
     MIN_DELIVERY_COUNT_LIMIT: Int = "group.share.min.delivery.count.limit", (2), Between(2, 5), Medium, Honoured;
-    /// The highest delivery limit that a share group may set.
+    /// Upper bound for `share.delivery.count.limit`.
     MAX_DELIVERY_COUNT_LIMIT: Int = "group.share.max.delivery.count.limit", (10), Between(5, 25), Medium, Honoured;
-    /// How many records of a partition may be under way before a share group gets no new ones.
+    /// Maximum number of in-flight records per partition and share group.
     PARTITION_MAX_RECORD_LOCKS: Int = "group.share.partition.max.record.locks", (2_000), Between(100, 10_000), Medium, Honoured;
-    /// The lowest number of records under way that a share group may set.
+    /// Lower bound for `share.partition.max.record.locks`.
     MIN_PARTITION_MAX_RECORD_LOCKS: Int = "group.share.min.partition.max.record.locks", (100), Between(100, 2_000), Medium, Honoured;
-    /// The highest number of records under way that a share group may set.
+    /// Upper bound for `share.partition.max.record.locks`.
     MAX_PARTITION_MAX_RECORD_LOCKS: Int = "group.share.max.partition.max.record.locks", (4_000), Between(2_000, 10_000), Medium, Honoured;
-    /// The largest number of members in a share group.
+    /// Maximum number of members in a share group.
     MAX_SIZE: Int = "group.share.max.size", (200), Between(1, 1_000), Medium, Honoured;
-    /// The largest number of share sessions: members that read from this broker.
+    /// Maximum number of share sessions. Each member reading from this broker uses one.
     MAX_SHARE_SESSIONS: Int = "group.share.max.share.sessions", (2_000), AtLeast(1), Medium, Honoured;
-    /// The assignors of share groups.
+    /// Assignors available to share groups.
     ASSIGNORS: List = "group.share.assignors", ("simple"), OneOf(&["simple"]), Medium, Honoured;
-    /// How the names of dead-letter topics of share groups must begin.
+    /// Required name prefix for share group dead-letter topics.
     DEAD_LETTER_PREFIX: Text = "errors.deadletterqueue.topic.name.prefix", ("dlq."), Any, Medium, Honoured;
-    /// Whether a missing dead-letter topic of a share group is created.
+    /// Whether share group dead-letter topics are created automatically.
     DEAD_LETTER_AUTO_CREATE: Bool = "errors.deadletterqueue.auto.create.topics.enable", (false), Any, Medium, Honoured;
-    /// Partitions of `__share_group_state`.
+    /// Number of partitions in `__share_group_state`.
     STATE_TOPIC_NUM_PARTITIONS: Int = "share.coordinator.state.topic.num.partitions", (50), AtLeast(1), High, Honoured;
-    /// Replicas of `__share_group_state`.
+    /// Replication factor of `__share_group_state`.
     STATE_TOPIC_REPLICATION_FACTOR: Short = "share.coordinator.state.topic.replication.factor", (3), AtLeast(1), High, Honoured;
-    /// In-sync replicas that `__share_group_state` needs.
+    /// Minimum in-sync replicas for `__share_group_state`.
     STATE_TOPIC_MIN_ISR: Short = "share.coordinator.state.topic.min.isr", (2), AtLeast(1), High, Honoured;
     /// Segment size of `__share_group_state`.
     STATE_TOPIC_SEGMENT_BYTES: Bytes = "share.coordinator.state.topic.segment.bytes", (100 * MIB), AtLeast(1), High, Honoured;
-    /// How many changes of a share partition are written before its whole state is written again.
+    /// Number of updates between snapshots of a share partition's state.
     UPDATES_PER_SNAPSHOT: Int = "share.coordinator.snapshot.update.records.per.snapshot", (500), Between(0, 500), Medium, Honoured;
-    /// How long a write to `__share_group_state` may wait for its replicas.
+    /// How long a write to `__share_group_state` waits for replication.
     WRITE_TIMEOUT_MS: IntMs = "share.coordinator.write.timeout.ms", (5 * SECOND), AtLeast(1), High, Honoured;
-    /// Bytes read at a time when the state of share groups is loaded.
+    /// Read buffer size for loading share group state.
     LOAD_BUFFER_SIZE: Bytes = "share.coordinator.load.buffer.size", (5 * MIB), AtLeast(1), High,
         NoEffect("the state is loaded from the mapped log");
-    /// Threads of the share coordinator.
+    /// Number of share coordinator threads.
     COORDINATOR_THREADS: Int = "share.coordinator.threads", (1), AtLeast(1), Medium, THREADS;
 }
 
@@ -86,36 +86,38 @@ keys! {
     /// A group's keys.
     Group GROUP;
 
-    /// The time without a heartbeat after which a member of a share group is removed.
+    /// Time without a heartbeat before a share group member is removed.
     GROUP_SESSION_TIMEOUT_MS: IntMs = "share.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(SESSION_TIMEOUT_MS.name())];
-    /// The time between heartbeats of a member of a share group.
+    /// Heartbeat interval for the share group.
     GROUP_HEARTBEAT_INTERVAL_MS: IntMs = "share.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(HEARTBEAT_INTERVAL_MS.name())];
-    /// The shortest time between two assignments of a share group.
+    /// Minimum time between share group assignments.
     GROUP_ASSIGNMENT_INTERVAL_MS: IntMs = "share.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(ASSIGNMENT_INTERVAL_MS.name())];
-    /// How long a record is locked for the member that got it.
+    /// How long an acquired record stays locked before it can be redelivered.
     GROUP_RECORD_LOCK_DURATION_MS: IntMs = "share.record.lock.duration.ms", (30 * SECOND), AtLeast(SECOND), Medium, Honoured, ClusterWide,
         synonyms [from(RECORD_LOCK_DURATION_MS.name())];
-    /// How often a record is delivered before the group gives it up.
+    /// Maximum number of delivery attempts per record.
     GROUP_DELIVERY_COUNT_LIMIT: Int = "share.delivery.count.limit", (5), AtLeast(2), Medium, Honoured, ClusterWide,
         synonyms [from(DELIVERY_COUNT_LIMIT.name())];
-    /// How many records of a partition may be under way before the group gets no new ones.
+    /// Maximum number of in-flight records per partition.
     GROUP_PARTITION_MAX_RECORD_LOCKS: Int = "share.partition.max.record.locks", (2_000), AtLeast(100), Medium, Honoured, ClusterWide,
         synonyms [from(PARTITION_MAX_RECORD_LOCKS.name())];
-    /// Where a share group begins with a topic that is new to it: `latest`, `earliest`, or `by_duration:` with the age of the
-    /// first record, such as `by_duration:PT24H`.
+    /// Where a share group starts reading a newly subscribed topic. For example, `by_duration:PT24H` starts 24 hours
+    /// back.
     AUTO_OFFSET_RESET: Text = "share.auto.offset.reset", ("latest"), OneOfOrPrefix(&["earliest", "latest"], "by_duration:"), Medium,
         Honoured, ClusterWide;
-    /// Whether a share group gets records of aborted transactions too (`read_uncommitted`).
+    /// `read_committed` hides aborted records from the share group.
     ISOLATION_LEVEL: Text = "share.isolation.level", ("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), Medium, Honoured,
         ClusterWide;
-    /// Whether members of a share group may renew the locks of their records.
+    /// Whether share group members can renew record locks.
     RENEW_ACKNOWLEDGE_ENABLE: Bool = "share.renew.acknowledge.enable", (true), Any, Medium, Honoured, ClusterWide;
-    /// The topic for records that the share group gives up. Without one, such records are skipped.
+    /// Dead-letter topic for records that are rejected or reach the delivery limit. If empty, those records are
+    /// skipped.
     DEAD_LETTER_TOPIC: Text = "errors.deadletterqueue.topic.name", (""), Any, Medium, Honoured, ClusterWide;
-    /// Whether a dead-letter record has the key and the value of the original. Otherwise its headers only say which record it was.
+    /// Whether dead letters include the original key and value. Otherwise, they contain only headers that identify the
+    /// record.
     DEAD_LETTER_COPY: Bool = "errors.deadletterqueue.copy.record.enable", (false), Any, Medium, Honoured, ClusterWide;
 }
 

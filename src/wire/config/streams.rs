@@ -13,53 +13,53 @@ const fn from(name: &'static str) -> Synonym {
 }
 
 /// Apache Kafka 4.4 has these keys too, but does not hand out any warm-up tasks.
-const NO_WARMUPS: Support = NoEffect("a task moves without a warm-up, as with Apache Kafka 4.4");
+const NO_WARMUPS: Support = NoEffect("tasks move without warm-up, as in Apache Kafka 4.4");
 
 keys! {
     /// The broker's keys.
     Broker BROKER;
 
-    /// How long a member of a streams group may stay silent before it is removed.
+    /// Time without a heartbeat before a streams group member is removed.
     SESSION_TIMEOUT_MS: IntMs = "group.streams.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The lowest session timeout that a streams group may set.
+    /// Lower bound for `streams.session.timeout.ms`.
     MIN_SESSION_TIMEOUT_MS: IntMs = "group.streams.min.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The highest session timeout that a streams group may set.
+    /// Upper bound for `streams.session.timeout.ms`.
     MAX_SESSION_TIMEOUT_MS: IntMs = "group.streams.max.session.timeout.ms", (60 * SECOND), AtLeast(1), Medium, Honoured;
-    /// How often members of a streams group send heartbeats. While tasks move, they send them more often.
+    /// Heartbeat interval for streams groups. Heartbeats are more frequent during a rebalance.
     HEARTBEAT_INTERVAL_MS: IntMs = "group.streams.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The lowest heartbeat interval that a streams group may set.
+    /// Lower bound for `streams.heartbeat.interval.ms`.
     MIN_HEARTBEAT_INTERVAL_MS: IntMs = "group.streams.min.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The highest heartbeat interval that a streams group may set.
+    /// Upper bound for `streams.heartbeat.interval.ms`.
     MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.streams.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
-    /// The shortest time between two assignments of a streams group.
+    /// Minimum time between streams group assignments.
     ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
-    /// The lowest assignment interval that a streams group may set.
+    /// Lower bound for `streams.assignment.interval.ms`.
     MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
-    /// The highest assignment interval that a streams group may set.
+    /// Upper bound for `streams.assignment.interval.ms`.
     MAX_ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.max.assignment.interval.ms", (15 * SECOND), AtLeast(0), Medium, Honoured;
-    /// How long an empty streams group waits for more members after the first one has joined.
+    /// How long the first rebalance of an empty streams group waits for more members.
     INITIAL_REBALANCE_DELAY_MS: IntMs = "group.streams.initial.rebalance.delay.ms", (3 * SECOND), AtLeast(0), Medium, Honoured;
-    /// The largest number of members in a streams group.
+    /// Maximum number of members in a streams group.
     MAX_SIZE: Int = "group.streams.max.size", (i32::MAX as i64), AtLeast(1), Medium, Honoured;
-    /// How many copies of a task's state other members of a streams group keep.
+    /// Number of standby replicas per task.
     NUM_STANDBY_REPLICAS: Int = "group.streams.num.standby.replicas", (0), AtLeast(0), Medium, Honoured;
-    /// The highest number of standby tasks that a streams group may set.
+    /// Upper bound for `streams.num.standby.replicas`.
     MAX_STANDBY_REPLICAS: Int = "group.streams.max.standby.replicas", (2), AtLeast(0), Medium, Honoured;
-    /// How often members of a streams group report how much of their state they have restored.
+    /// How often streams group members report their state restoration progress.
     TASK_OFFSET_INTERVAL_MS: IntMs = "group.streams.task.offset.interval.ms", (MINUTE), AtLeast(1), Medium, Honoured;
-    /// The lowest interval of such reports that a streams group may set.
+    /// Lower bound for `streams.task.offset.interval.ms`.
     MIN_TASK_OFFSET_INTERVAL_MS: IntMs = "group.streams.min.task.offset.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
-    /// How many tasks of a streams group may restore their state ahead of a move.
+    /// Maximum number of warm-up tasks.
     NUM_WARMUP_REPLICAS: Int = "group.streams.num.warmup.replicas", (2), AtLeast(0), Medium, NO_WARMUPS;
-    /// The highest number of warm-up tasks that a streams group may set.
+    /// Upper bound for `streams.num.warmup.replicas`.
     MAX_WARMUP_REPLICAS: Int = "group.streams.max.warmup.replicas", (20), AtLeast(0), Medium, NO_WARMUPS;
-    /// How far behind a restored state may be when its task moves.
+    /// Maximum state lag at which a task can be reassigned.
     ACCEPTABLE_RECOVERY_LAG: Long = "group.streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS;
-    /// The tags that members of a streams group must have. A member without one logs a warning.
+    /// Tags expected on every streams group member. A member logs a warning if a tag is missing.
     RACK_AWARE_ASSIGNMENT_TAGS: List = "group.streams.rack.aware.assignment.tags", (""), Any, Low, Honoured;
-    /// The assignors of streams groups.
+    /// Assignors available to streams groups.
     ASSIGNORS: List = "group.streams.assignors", ("sticky"), OneOf(&["sticky"]), Medium, Honoured;
-    /// Whether assignments are computed in a thread of their own.
+    /// Whether assignments are computed on a separate thread.
     ASSIGNOR_OFFLOAD_ENABLE: Bool = "group.streams.assignor.offload.enable", (true), Any, Medium,
         NoEffect("an assignment takes a few milliseconds at most");
 }
@@ -68,37 +68,37 @@ keys! {
     /// A group's keys.
     Group GROUP;
 
-    /// The time without a heartbeat after which a member of a streams group is removed.
+    /// Time without a heartbeat before a streams group member is removed.
     GROUP_SESSION_TIMEOUT_MS: IntMs = "streams.session.timeout.ms", (45 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(SESSION_TIMEOUT_MS.name())];
-    /// The time between heartbeats of a member of a streams group.
+    /// Heartbeat interval for the streams group.
     GROUP_HEARTBEAT_INTERVAL_MS: IntMs = "streams.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(HEARTBEAT_INTERVAL_MS.name())];
-    /// The shortest time between two assignments of a streams group.
+    /// Minimum time between streams group assignments.
     GROUP_ASSIGNMENT_INTERVAL_MS: IntMs = "streams.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(ASSIGNMENT_INTERVAL_MS.name())];
-    /// How long an empty streams group waits for more members after the first one has joined.
+    /// How long the first rebalance of an empty streams group waits for more members.
     GROUP_INITIAL_REBALANCE_DELAY_MS: IntMs = "streams.initial.rebalance.delay.ms", (3 * SECOND), AtLeast(0), Medium, Honoured,
         ClusterWide, synonyms [from(INITIAL_REBALANCE_DELAY_MS.name())];
-    /// How many copies of a task's state other members of the streams group keep.
+    /// Number of standby replicas per task.
     GROUP_NUM_STANDBY_REPLICAS: Int = "streams.num.standby.replicas", (0), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(NUM_STANDBY_REPLICAS.name())];
-    /// How often members of a streams group report how much of their state they have restored.
+    /// How often streams group members report their state restoration progress.
     GROUP_TASK_OFFSET_INTERVAL_MS: IntMs = "streams.task.offset.interval.ms", (MINUTE), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(TASK_OFFSET_INTERVAL_MS.name())];
-    /// How many tasks may restore their state ahead of a move.
+    /// Maximum number of warm-up tasks.
     GROUP_NUM_WARMUP_REPLICAS: Int = "streams.num.warmup.replicas", (2), AtLeast(0), Medium, NO_WARMUPS, ClusterWide,
         synonyms [from(NUM_WARMUP_REPLICAS.name())];
-    /// How far behind a restored state may be when its task moves.
+    /// Maximum state lag at which a task can be reassigned.
     GROUP_ACCEPTABLE_RECOVERY_LAG: Long = "streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS, ClusterWide,
         synonyms [from(ACCEPTABLE_RECOVERY_LAG.name())];
-    /// The tags that members of the streams group must have. A member without one logs a warning.
+    /// Tags expected on every streams group member. A member logs a warning if a tag is missing.
     GROUP_RACK_AWARE_ASSIGNMENT_TAGS: List = "streams.rack.aware.assignment.tags", (""), Any, Low, Honoured, ClusterWide,
         synonyms [from(RACK_AWARE_ASSIGNMENT_TAGS.name())];
-    /// Whether assignments are computed in a thread of their own.
+    /// Whether assignments are computed on a separate thread.
     GROUP_ASSIGNOR_OFFLOAD_ENABLE: Bool = "streams.assignor.offload.enable", (true), Any, Medium,
         NoEffect("an assignment takes a few milliseconds at most"), ClusterWide, synonyms [from(ASSIGNOR_OFFLOAD_ENABLE.name())];
-    /// The assignor of the streams group.
+    /// Task assignor for the streams group.
     GROUP_ASSIGNOR_NAME: Text = "streams.assignor.name", ("sticky"), OneOf(&["sticky"]), Medium, Honoured, ClusterWide;
 }
 

@@ -151,7 +151,7 @@ fn a_key_of_one_listener_counts_before_the_same_key_of_all() {
 #[test]
 fn a_key_without_effect_is_accepted_with_a_notice() {
     let (_, notices) = Values::broker([("num.io.threads", "16"), ("num.network.threads", "3")]).unwrap();
-    assert_eq!(notices, ["num.io.threads of the broker has no effect: threads follow the machine's processors"]);
+    assert_eq!(notices, ["num.io.threads of the broker has no effect: thread counts are based on the number of CPUs"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
     let key = broker::REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND.name();
     let set = broker_with(&[]).with_dynamic(Source::DynamicBroker, [(key, "5")]).unwrap();
     let notices: Vec<String> = set.without_effect().collect();
-    assert_eq!(notices, [format!("{key} of the broker has no effect: a broker has one log dir")]);
+    assert_eq!(notices, [format!("{key} of the broker has no effect: a broker has one data directory")]);
     assert_eq!(broker_with(&[]).without_effect().count(), 0);
 }
 
@@ -380,12 +380,10 @@ fn the_docs_have_a_row_for_each_key() {
         let row = format!("| `{}` |", def.name);
         assert_ne!(page.contains(&row), others.contains(&row), "{row} is in one of both tables");
     }
-    assert!(
-        page.contains(
-            "| `retention.bytes` | long (bytes) | `-1` | -1 (no limit) or at least 0 bytes | while running |"
-        )
-    );
-    assert!(others.contains("| `preallocate` | topics | Whether the file of a new segment"));
+    assert!(page.contains(
+        "| `retention.bytes` | long (bytes) | `-1` | -1 (no limit) or at least 0 bytes | Maximum partition size"
+    ));
+    assert!(others.contains("| `preallocate` | topics | Whether to preallocate"));
 }
 
 #[test]

@@ -23,73 +23,72 @@ keys! {
     /// A topic's keys.
     Topic TABLE;
 
-    /// `delete` deletes old segments (see `retention.ms`), `compact` keeps the last record of each key. Both may be
-    /// set; an empty list keeps everything.
+    /// `delete` removes old segments (see `retention.ms`), and `compact` retains the latest record for each key. You
+    /// can set both. An empty list retains everything.
     CLEANUP_POLICY: List = "cleanup.policy", ("delete"), OneOf(&["compact", "delete"]), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANUP_POLICY.name())];
-    /// The codec of the log: `producer` keeps the codec of each producer, any other value compresses every batch again.
+    /// Compression codec for the log. `producer` keeps the producer's codec; any other value recompresses every batch.
     COMPRESSION_TYPE: Text = "compression.type", ("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         Medium, Honoured, ClusterWide, synonyms [from(b::COMPRESSION_TYPE.name())];
-    /// The gzip level if `compression.type` is gzip; -1 is the codec's default.
-    COMPRESSION_GZIP_LEVEL: Int = "compression.gzip.level", (-1), SpecialOrBetween(-1, "the codec's own", 1, 9), Medium, Honoured,
+    /// Compression level for gzip.
+    COMPRESSION_GZIP_LEVEL: Int = "compression.gzip.level", (-1), SpecialOrBetween(-1, "codec default", 1, 9), Medium, Honoured,
         ClusterWide, synonyms [from(b::COMPRESSION_GZIP_LEVEL.name())];
-    /// The lz4 level if `compression.type` is lz4.
+    /// Compression level for lz4.
     COMPRESSION_LZ4_LEVEL: Int = "compression.lz4.level", (9), Between(1, 17), Medium, NotYet, ClusterWide,
         synonyms [from(b::COMPRESSION_LZ4_LEVEL.name())];
-    /// The zstd level if `compression.type` is zstd.
+    /// Compression level for zstd.
     COMPRESSION_ZSTD_LEVEL: Int = "compression.zstd.level", (3), Between(-131_072, 22), Medium, Honoured, ClusterWide,
         synonyms [from(b::COMPRESSION_ZSTD_LEVEL.name())];
-    /// How long a compacted log keeps a tombstone after it was cleaned.
+    /// How long a tombstone is retained after compaction.
     DELETE_RETENTION_MS: Ms = "delete.retention.ms", (DAY), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_DELETE_RETENTION_MS.name())];
-    /// Whether share groups may write the records that they give up to this topic.
+    /// Whether share groups can use this topic as a dead-letter topic.
     ERRORS_DEADLETTERQUEUE_GROUP_ENABLE: Bool = "errors.deadletterqueue.group.enable", (false), Any, Medium, Honoured, ClusterWide;
     /// How long a removed segment stays on disk as `.deleted`.
     FILE_DELETE_DELAY_MS: Ms = "file.delete.delay.ms", (MINUTE), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_SEGMENT_DELETE_DELAY_MS.name())];
-    /// The number of records after which the log is forced to disk. The default leaves this to the system, and relies
-    /// on replication.
+    /// Number of records between fsyncs. The default leaves flushing to the operating system and relies on replication
+    /// for durability.
     FLUSH_MESSAGES: crate::value::Long = "flush.messages", (i64::MAX), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_FLUSH_INTERVAL_MESSAGES.name())];
-    /// The time after which the log is forced to disk. The default leaves this to the system, and relies on
-    /// replication.
+    /// Maximum time between fsyncs. The default leaves flushing to the operating system and relies on replication for
+    /// durability.
     FLUSH_MS: Ms = "flush.ms", (i64::MAX), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_FLUSH_INTERVAL_MS.name()), from(b::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name())];
-    /// The replicas that `follower.replication.throttled.rate` limits: partition:broker pairs, or *.
+    /// Replicas throttled by `follower.replication.throttled.rate`.
     FOLLOWER_REPLICATION_THROTTLED_REPLICAS: List = "follower.replication.throttled.replicas", (""), ThrottledReplicas, Medium, Honoured,
         ClusterWide;
-    /// Whether the topic is an Iceberg table too, and what its columns are: the value as bytes (`key_value`), the fields of
-    /// JSON objects (`json`), or those of values with a schema in the topic `_schemas` (`value_schema_id_prefix`). Only
-    /// Strandline has this key.
+    /// Exposes the topic as an Iceberg table. `key_value` stores values as bytes, `json` maps JSON fields to columns,
+    /// and `value_schema_id_prefix` uses the schemas in `_schemas`. Strandline only.
     ICEBERG_MODE: Text = "iceberg.mode", ("disabled"), OneOf(&["disabled", "key_value", "json", "value_schema_id_prefix"]),
         Medium, Honoured, ClusterWide;
-    /// What happens to records that do not fit `iceberg.mode`: they go to the table `<topic>~dlq`, with the reason, or to
-    /// none. Only Strandline has this key.
+    /// Whether records that do not match `iceberg.mode` are dropped, or written with the error to the `<topic>~dlq`
+    /// table. Strandline only.
     ICEBERG_INVALID_RECORD_ACTION: Text = "iceberg.invalid.record.action", ("dlq_table"), OneOf(&["dlq_table", "drop"]),
         Medium, Honoured, ClusterWide;
-    /// How long a record may take to reach the Iceberg table. Each commit adds at least one file, so a short time makes many
-    /// small files. Only Strandline has this key.
+    /// Target delay before a record appears in the Iceberg table. Each commit adds at least one file, so low values
+    /// produce many small files. Strandline only.
     ICEBERG_TARGET_LAG_MS: Ms = "iceberg.target.lag.ms", (MINUTE), AtLeast(100), Medium, Honoured, ClusterWide;
-    /// How the files of a new Iceberg table are divided, so that queries for a time read few of them: by the day or the hour
-    /// of the timestamp, or not at all. Only Strandline has this key.
+    /// Partitioning of a new Iceberg table, which lets time range queries skip files. `()` disables partitioning.
+    /// Strandline only.
     ICEBERG_PARTITION_SPEC: Text = "iceberg.partition.spec", ("(day(timestamp))"),
         OneOf(&["(day(timestamp))", "(hour(timestamp))", "()"]), Medium, Honoured, ClusterWide;
-    /// Bytes of log between two index entries.
+    /// Number of log bytes between index entries.
     INDEX_INTERVAL_BYTES: Bytes = "index.interval.bytes", (4 * KIB), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_INDEX_INTERVAL_BYTES.name())];
-    /// The replicas that `leader.replication.throttled.rate` limits: partition:broker pairs, or *.
+    /// Replicas throttled by `leader.replication.throttled.rate`.
     LEADER_REPLICATION_THROTTLED_REPLICAS: List = "leader.replication.throttled.replicas", (""), ThrottledReplicas, Medium, Honoured,
         ClusterWide;
-    /// The size of a tiered log that stays on this disk; -2 means the value of `retention.bytes`.
+    /// Maximum size of a tiered log on local disk. -2 uses `retention.bytes`.
     LOCAL_RETENTION_BYTES: LongBytes = "local.retention.bytes", (-2), AtLeast(-2), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_LOCAL_RETENTION_BYTES.name())];
-    /// How long the records of a tiered log stay on this disk; -2 means the value of `retention.ms`.
+    /// How long a tiered log keeps records on local disk. -2 uses `retention.ms`.
     LOCAL_RETENTION_MS: Ms = "local.retention.ms", (-2), AtLeast(-2), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_LOCAL_RETENTION_MS.name())];
-    /// The age at which a record must be compacted, even if `min.cleanable.dirty.ratio` is not reached.
+    /// Maximum time a record remains uncompacted, regardless of `min.cleanable.dirty.ratio`.
     MAX_COMPACTION_LAG_MS: Ms = "max.compaction.lag.ms", (i64::MAX), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_MAX_COMPACTION_LAG_MS.name())];
-    /// The largest batch that is accepted, with its header, after compression.
+    /// Maximum size of a record batch after compression, including its header.
     MAX_MESSAGE_BYTES: Bytes = "max.message.bytes", (MIB + 12), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::MESSAGE_MAX_BYTES.name())];
     /// How far a record's timestamp may be in the future.
@@ -101,42 +100,44 @@ keys! {
     /// The source of a record's timestamp: the producer (CreateTime) or the broker (LogAppendTime).
     MESSAGE_TIMESTAMP_TYPE: Text = "message.timestamp.type", ("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), Medium, Honoured,
         ClusterWide, synonyms [from(b::LOG_MESSAGE_TIMESTAMP_TYPE.name())];
-    /// The share of a compacted log that must be dirty, which means not cleaned yet, before it is cleaned.
+    /// Fraction of the log that must be uncompacted before compaction runs.
     MIN_CLEANABLE_DIRTY_RATIO: Double = "min.cleanable.dirty.ratio", (0.5), Fraction(0.0, 1.0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_MIN_CLEANABLE_RATIO.name())];
-    /// The age below which a record is never compacted.
+    /// Minimum time a record remains uncompacted.
     MIN_COMPACTION_LAG_MS: Ms = "min.compaction.lag.ms", (0), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_MIN_COMPACTION_LAG_MS.name())];
-    /// The number of in-sync replicas that a write with acks=all needs.
+    /// Minimum number of in-sync replicas for a write with `acks=all` to succeed.
     MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
-    /// The names of the configs that a mirror topic has only because they are set on its source. Only Strandline has this key.
+    /// Names of the configs that a mirror topic inherited from its source. Strandline only.
     MIRROR_CONFIGS: Option<Text> = "mirror.configs", (null), Any, Low, Honoured, OnlyWhileRunning;
-    /// The failovers in the history of this topic, oldest first, each as TOPIC_ID:END/END: the topic that was left, and the
-    /// end offset of each partition of its copy. Only Strandline has this key; a failover sets it.
+    /// Failover history, oldest first. Each failover appends `TOPIC_ID:END/END`: the former source topic and the copy's
+    /// end offset for each partition. Strandline only.
     MIRROR_FAILOVERS: Option<Text> = "mirror.failovers", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// The ids of the earlier topics of which this one is a copy, oldest first. Only Strandline has this key; a mirror sets it.
+    /// IDs of the topics this topic was copied from, oldest first. Set by the mirror. Strandline only.
     MIRROR_ORIGIN: Option<Text> = "mirror.origin", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// The topic of which this one is a mirror, as CLUSTER_ID/TOPIC_ID. Only Strandline has this key; a mirror sets it.
+    /// Source of a mirror topic, as `CLUSTER_ID/TOPIC_ID`. Set by the mirror. Strandline only.
     MIRROR_SOURCE: Option<Text> = "mirror.source", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// Whether a mirror topic is read-only (mirroring), in a failover (stopping), or writable (stopped). Only Strandline has this key.
+    /// Whether a mirror topic is read-only (`mirroring`), failing over (`stopping`) or writable (`stopped`). Strandline
+    /// only.
     MIRROR_STATE: Option<Text> = "mirror.state", (null), OneOf(&["mirroring", "stopping", "stopped"]), Medium, Honoured,
         OnlyWhileRunning;
-    /// When a compacted mirror topic last had all records of its source, in milliseconds since 1970. Only Strandline has this key.
+    /// When a compacted mirror topic last caught up with its source, in milliseconds since the Unix epoch. Strandline
+    /// only.
     MIRROR_SYNCED_MS: Option<Text> = "mirror.synced.ms", (null), Any, Low, Honoured, OnlyWhileRunning;
-    /// Whether the file of a new segment gets its full size at once.
+    /// Whether to preallocate new segment files.
     PREALLOCATE: Bool = "preallocate", (false), Any, Medium, NotYet, ClusterWide,
         synonyms [from(b::LOG_PREALLOCATE.name())];
-    /// How much newer data there is before a segment is copied to the object store; 0 copies it at once, -1 waits as long
-    /// as `local.retention.bytes` allows.
+    /// Amount of newer data required before a segment is uploaded to the object store. 0 uploads immediately; -1 waits
+    /// as long as `local.retention.bytes` allows.
     REMOTE_COPY_LAG_BYTES: LongBytes = "remote.copy.lag.bytes", (-1), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_BYTES.name())];
-    /// How old the newest record of a segment is before the segment is copied to the object store; 0 copies it at once,
-    /// -1 waits as long as `local.retention.ms` allows.
+    /// Minimum age of a segment's newest record before the segment is uploaded. 0 uploads immediately; -1 waits as long
+    /// as `local.retention.ms` allows.
     REMOTE_COPY_LAG_MS: Ms = "remote.copy.lag.ms", (0), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_MS.name())];
-    /// The folders in the object store that a forked or restored topic continues, and the offsets up to which it does, as
-    /// JSON with a version. Only Strandline has this key; forks and restores set it.
+    /// Object store directories and end offsets of the records that a forked or restored topic inherits, as versioned
+    /// JSON. Set by forks and restores. Strandline only.
     REMOTE_LOG_RESTORE_FROM: Option<Text> = "remote.log.restore.from", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Whether a tiered topic stops copying segments to the object store.
     REMOTE_LOG_COPY_DISABLE: Bool = "remote.log.copy.disable", (false), Any, Medium, Honoured, ClusterWide;
@@ -144,26 +145,25 @@ keys! {
     REMOTE_LOG_DELETE_ON_DISABLE: Bool = "remote.log.delete.on.disable", (false), Any, Medium, Honoured, ClusterWide;
     /// Whether closed segments are copied to an object store.
     REMOTE_STORAGE_ENABLE: Bool = "remote.storage.enable", (false), Any, Medium, Honoured, ClusterWide;
-    /// The size of a partition above which its oldest segments are deleted.
+    /// Maximum partition size before the oldest segments are deleted.
     RETENTION_BYTES: LongBytes = "retention.bytes", (-1), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_RETENTION_BYTES.name())];
-    /// The age at which a segment is deleted.
+    /// How long a segment is retained before deletion.
     RETENTION_MS: Ms = "retention.ms", (7 * DAY), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_RETENTION_MS.name()), minutes(b::LOG_RETENTION_MINUTES.name()), hours(b::LOG_RETENTION_HOURS.name())];
-    /// The size at which a segment is closed and the next one begins. Retention deletes whole segments.
+    /// Size at which the log rolls to a new segment. Retention deletes whole segments.
     SEGMENT_BYTES: Bytes = "segment.bytes", (GIB), AtLeast(MIB), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_SEGMENT_BYTES.name())];
-    /// The size of a segment's indexes; a full index closes the segment.
+    /// Maximum size of a segment index. The log rolls when an index is full.
     SEGMENT_INDEX_BYTES: Bytes = "segment.index.bytes", (10 * MIB), AtLeast(4), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_INDEX_SIZE_MAX_BYTES.name())];
-    /// The largest random reduction of `segment.ms`, so that segments do not all close at once.
+    /// Maximum random jitter subtracted from `segment.ms`, so that logs do not all roll together.
     SEGMENT_JITTER_MS: Ms = "segment.jitter.ms", (0), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_ROLL_JITTER_MS.name()), hours(b::LOG_ROLL_JITTER_HOURS.name())];
-    /// The age at which a segment is closed even if it is not full.
+    /// Time after which the log rolls, even if the segment is not full.
     SEGMENT_MS: Ms = "segment.ms", (7 * DAY), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_ROLL_MS.name()), hours(b::LOG_ROLL_HOURS.name())];
-    /// Whether a replica that is not in sync may become the leader if no other replica is available. Records may be
-    /// lost.
+    /// Whether an out-of-sync replica can become leader as a last resort. This can lose records.
     UNCLEAN_LEADER_ELECTION_ENABLE: Bool = "unclean.leader.election.enable", (false), Any, Medium, Honoured, ClusterWide,
         synonyms [from(b::UNCLEAN_LEADER_ELECTION_ENABLE.name())];
 }

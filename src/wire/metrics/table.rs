@@ -73,137 +73,137 @@ macro_rules! metrics {
 metrics! {
     // Requests.
     Requests Counter "kafka_network_requestmetrics_requests" [request version]
-        "Requests. Fetch includes FetchConsumer and FetchFollower.";
+        "Requests received. Fetch includes FetchConsumer and FetchFollower.";
     RequestErrors Counter "kafka_network_requestmetrics_errors" [request error]
-        "Errors in responses. One response may have an error for each partition.";
+        "Errors returned. A response can contain one error per partition.";
     RequestTime Summary "kafka_network_requestmetrics_totaltimems" [request]
-        "Time from the arrival of a request until its response was ready, in milliseconds.";
+        "Request latency in milliseconds, from arrival until the response is ready.";
     RequestQueueTime Summary "kafka_network_requestmetrics_requestqueuetimems" [request]
-        "The part of totaltimems before the broker began, because earlier requests of the connection were in progress.";
+        "Milliseconds spent queued behind earlier requests on the same connection.";
     RequestLocalTime Summary "kafka_network_requestmetrics_localtimems" [request]
-        "The part of totaltimems in which the broker worked on the request.";
+        "Milliseconds spent processing the request.";
     RequestRemoteTime Summary "kafka_network_requestmetrics_remotetimems" [request]
-        "The part of totaltimems in which the request waited: for followers, new records, members of a group or the disk.";
+        "Milliseconds spent waiting for followers, new records, group members or the disk.";
     RequestThrottleTime Summary "kafka_network_requestmetrics_throttletimems" [request]
-        "Time for which a connection was not read after a request, because the client was over its quota, in milliseconds.";
+        "Milliseconds a connection was throttled because the client exceeded its quota.";
     RequestDuration Histogram "strandline_request_duration_seconds" [request]
-        "Time from the arrival of a request until its response was ready. Quantiles over several brokers can be computed from it.";
+        "Request latency, as a histogram that can be aggregated across brokers.";
 
     // Topics.
     MessagesIn Counter "kafka_server_brokertopicmetrics_messagesin" [topic]
-        "Records that were appended to partitions that this broker leads.";
+        "Records appended to partitions led by this broker.";
     BytesIn Counter "kafka_server_brokertopicmetrics_bytesin" [topic]
-        "Bytes of records that were appended to partitions that this broker leads, as they were sent.";
+        "Record bytes appended to partitions led by this broker, as sent by producers.";
     BytesOut Counter "kafka_server_brokertopicmetrics_bytesout" [topic]
-        "Bytes of records that were sent to consumers.";
+        "Record bytes sent to consumers.";
     ReplicationBytesIn Counter "kafka_server_brokertopicmetrics_replicationbytesin" [topic]
-        "Bytes of records that this broker fetched from leaders.";
+        "Record bytes fetched from leaders.";
     ReplicationBytesOut Counter "kafka_server_brokertopicmetrics_replicationbytesout" [topic]
-        "Bytes of records that were sent to followers.";
+        "Record bytes sent to followers.";
     ProduceRequests Counter "kafka_server_brokertopicmetrics_totalproducerequests" [topic]
-        "Produce requests, once for each partition in them.";
+        "Produce requests, counted per partition.";
     FailedProduceRequests Counter "kafka_server_brokertopicmetrics_failedproducerequests" [topic]
-        "Produce requests that failed, once for each partition, unless another broker has become the leader.";
+        "Failed produce requests, counted per partition. Excludes leader changes.";
     FetchRequests Counter "kafka_server_brokertopicmetrics_totalfetchrequests" [topic]
-        "Fetch requests of consumers, once for each partition in them.";
+        "Consumer fetch requests, counted per partition.";
     FailedFetchRequests Counter "kafka_server_brokertopicmetrics_failedfetchrequests" [topic]
-        "Fetch requests of consumers that failed, once for each partition, unless another broker has become the leader.";
+        "Failed consumer fetch requests, counted per partition. Excludes leader changes.";
 
     // Connections.
     Connections Gauge "kafka_server_socket_server_metrics_connection_count" [listener]
         "Open connections.";
     ConnectionsCreated Counter "kafka_server_socket_server_metrics_connection_creation" [listener]
-        "Connections that were accepted.";
+        "Connections accepted.";
 
     // The replicas on this broker.
     Partitions Gauge "kafka_server_replicamanager_partitioncount" []
         "Partitions that have a replica on this broker.";
     Leaders Gauge "kafka_server_replicamanager_leadercount" []
-        "Partitions that this broker leads.";
+        "Partitions led by this broker.";
     UnderReplicated Gauge "kafka_server_replicamanager_underreplicatedpartitions" []
-        "Partitions that this broker leads, and of which not all replicas are in sync.";
+        "Partitions led by this broker that have out-of-sync replicas.";
     UnderMinIsr Gauge "kafka_server_replicamanager_underminisrpartitioncount" []
-        "Partitions that this broker leads, with fewer in-sync replicas than min.insync.replicas: they accept no records with acks=all.";
+        "Partitions led by this broker that are below min.insync.replicas and reject acks=all writes.";
     AtMinIsr Gauge "kafka_server_replicamanager_atminisrpartitioncount" []
-        "Partitions that this broker leads, with exactly as many in-sync replicas as min.insync.replicas.";
+        "Partitions led by this broker that are exactly at min.insync.replicas.";
     Reassigning Gauge "kafka_server_replicamanager_reassigningpartitions" []
-        "Partitions that this broker leads, and whose replicas are being moved.";
+        "Partitions led by this broker that are being reassigned.";
     IsrShrinks Counter "kafka_server_replicamanager_isrshrinks" []
-        "How often replicas left the ISR of a partition that this broker leads.";
+        "ISR shrinks on partitions led by this broker.";
     IsrExpands Counter "kafka_server_replicamanager_isrexpands" []
-        "How often replicas joined the ISR of a partition that this broker leads.";
+        "ISR expansions on partitions led by this broker.";
     AppendStalls Counter "strandline_append_stalls" []
-        "Appends that took more than 50 ms. The log says what each has waited for.";
+        "Appends that took more than 50 ms. The broker logs the cause.";
     SyncStalls Counter "strandline_sync_stalls" []
-        "Syncs of closed segments that took more than 50 ms. The disk may have served nothing else meanwhile.";
+        "Fsyncs of closed segments that took more than 50 ms, possibly blocking other disk I/O.";
     RequestStalls Counter "strandline_request_stalls" []
-        "How often a request kept a thread for more than 50 ms at a time. The log names its API.";
+        "Times a request blocked a thread for more than 50 ms. The broker logs the API.";
 
     // Logs.
     LogSize Gauge "kafka_log_log_size" [topic partition]
-        "Size of the partition's log on this broker, in bytes.";
+        "Size of the local log, in bytes.";
     LogSegments Gauge "kafka_log_log_numlogsegments" [topic partition]
-        "Number of segments of the partition's log on this broker.";
+        "Segments in the local log.";
     LogStart Gauge "kafka_log_log_logstartoffset" [topic partition]
-        "First offset of the partition's log on this broker.";
+        "Log start offset on this broker.";
     LogEnd Gauge "kafka_log_log_logendoffset" [topic partition]
-        "Offset of the next record in the partition's log on this broker.";
+        "Log end offset on this broker.";
     RemoteLogSize Gauge "kafka_server_brokertopicmetrics_remotelogsizebytes" [topic partition]
-        "Size of the partition's segments in the object store, in bytes, from its leader.";
+        "Bytes in the object store. Reported by the leader.";
     RemoteCopyLag Gauge "kafka_server_brokertopicmetrics_remotecopylagbytes" [topic partition]
-        "Size of the closed segments that are not in the object store yet, in bytes, from the leader.";
+        "Bytes in closed segments awaiting upload. Reported by the leader.";
     RemoteDeleteLag Gauge "kafka_server_brokertopicmetrics_remotedeletelagsegments" [topic partition]
-        "Number of objects that must still be deleted from the object store, from the leader.";
+        "Objects awaiting deletion from the object store. Reported by the leader.";
     RemoteCopyBytes Counter "kafka_server_brokertopicmetrics_remotecopybytes" [topic]
-        "Bytes of records that were copied to the object store.";
+        "Record bytes uploaded to the object store.";
     RemoteCopies Counter "kafka_server_brokertopicmetrics_remotecopyrequests" [topic]
-        "Segments that were copied to the object store, with failed uploads.";
+        "Segment uploads, including failed attempts.";
     RemoteCopyErrors Counter "kafka_server_brokertopicmetrics_remotecopyerrors" [topic]
-        "Uploads to the object store that failed. They are repeated.";
+        "Failed segment uploads. The broker retries them.";
     RemoteFetchBytes Counter "kafka_server_brokertopicmetrics_remotefetchbytes" [topic]
-        "Bytes that were read from the object store.";
+        "Bytes read from the object store.";
     RemoteFetches Counter "kafka_server_brokertopicmetrics_remotefetchrequests" [topic]
-        "Reads from the object store. Records in the cache need none.";
+        "Object store reads, excluding cache hits.";
     RemoteFetchErrors Counter "kafka_server_brokertopicmetrics_remotefetcherrors" [topic]
-        "Reads from the object store that failed.";
+        "Failed object store reads.";
     RemoteDeletes Counter "kafka_server_brokertopicmetrics_remotedeleterequests" [topic]
-        "Deletions in the object store, each of one or more objects.";
+        "Object store delete requests, each covering one or more objects.";
     RemoteDeleteErrors Counter "kafka_server_brokertopicmetrics_remotedeleteerrors" [topic]
-        "Deletions in the object store that failed. They are repeated.";
+        "Failed object store delete requests. The broker retries them.";
     Uncleanable Gauge "kafka_log_logcleanermanager_uncleanable_partitions_count" [logDirectory]
-        "Logs that the log cleaner skips, because they are damaged.";
+        "Corrupt logs skipped by the log cleaner.";
     CleanerRead Counter "strandline_log_cleaner_read_bytes" []
-        "Bytes that the log cleaner has read.";
+        "Bytes read by the log cleaner.";
     CleanerWritten Counter "strandline_log_cleaner_written_bytes" []
-        "Bytes that the log cleaner has kept, of those that it has read.";
+        "Bytes retained by the log cleaner.";
     HeldBytes Gauge "strandline_log_held_bytes" []
-        "Bytes of deleted segments whose disk space is not free yet, because tables in this process still use them.";
+        "Disk space held by deleted segments that Arrow tables in this process still reference.";
     VolumeSize Gauge "strandline_log_dir_total_bytes" [logDirectory]
-        "Size of the volume with the log dir.";
+        "Size of the data directory's volume.";
     VolumeUsable Gauge "strandline_log_dir_usable_bytes" [logDirectory]
-        "Free space of the volume with the log dir.";
+        "Free space on the data directory's volume.";
     VolumeReserve Gauge "strandline_log_dir_reserve_bytes" [logDirectory]
-        "The free space below which the node refuses records.";
+        "Free space below which the node rejects records.";
     StrayFolders Gauge "strandline_log_dir_stray_folders" [logDirectory]
-        "Folders that were set aside, because they belong to no partition of the cluster. They stay until an operator removes them.";
+        "Directories set aside because they match no partition. An operator must remove them.";
 
     // The health of this node.
     Ready Gauge "strandline_node_ready" []
-        "1 if /readyz answers with 200.";
+        "1 if /readyz returns 200.";
     Problem Gauge "strandline_node_problem" [cause]
         "1 while the node has a problem with this cause, otherwise 0.";
     QuorumContactAge Gauge "strandline_quorum_contact_age_seconds" []
-        "Time since the node's last contact with the active controller; for that controller, with a majority of the voters.";
+        "Time since last contact with the active controller or, on the active controller, with a majority of voters.";
     MetadataAge Gauge "strandline_metadata_age_seconds" []
-        "Time since the node last had all committed metadata.";
+        "Time since the node's metadata was last up to date.";
     MetadataLag Gauge "strandline_metadata_lag_entries" []
-        "Committed entries of the metadata log that the node knows of, and has not applied.";
+        "Metadata log entries known to be committed but not yet applied.";
     Voters Gauge "strandline_quorum_voters" []
-        "Voters of the metadata quorum.";
+        "Voters in the metadata quorum.";
     VoterSilence Gauge "strandline_quorum_voter_silence_seconds" [voter]
-        "How long a voter has left this node's requests unanswered. The active controller reports it, and nodes without one.";
+        "How long a voter has been unresponsive. Reported by the active controller and by nodes that have no active controller.";
     CertificateExpiry Gauge "strandline_certificate_expiry_days" [listener subject]
-        "Days until the first certificate in the chain of a listener expires, its CA included. It is negative afterwards.";
+        "Days until the earliest expiry in the listener's certificate chain, including the CA. Negative once expired.";
 
     // Partitions, from their leaders.
     EndOffset Gauge "kafka_topic_partition_current_offset" [topic partition]
@@ -213,17 +213,17 @@ metrics! {
     Leader Gauge "kafka_topic_partition_leader" [topic partition]
         "The leader's broker id; -1 if there is none.";
     IsPreferred Gauge "kafka_topic_partition_leader_is_preferred" [topic partition]
-        "1 if the leader is the first of the replicas.";
+        "1 if the preferred replica is the leader.";
     Replicas Gauge "kafka_topic_partition_replicas" [topic partition]
         "Number of replicas.";
     InSync Gauge "kafka_topic_partition_in_sync_replica" [topic partition]
         "Number of in-sync replicas.";
     IsUnderReplicated Gauge "kafka_topic_partition_under_replicated_partition" [topic partition]
-        "1 if not all replicas are in sync.";
+        "1 if any replica is out of sync.";
 
     // Iceberg tables, from the brokers that commit them.
     TableLag Gauge "strandline_iceberg_table_lag_seconds" [topic]
-        "How long ago the Iceberg table of the topic had all committed records. It is up to iceberg.target.lag.ms if all is well.";
+        "Time since the Iceberg table last contained all committed records. Normally at most iceberg.target.lag.ms.";
 
     // Consumer groups, from their coordinators.
     Members Gauge "kafka_consumergroup_members" [consumergroup]
@@ -231,35 +231,35 @@ metrics! {
     GroupState Gauge "strandline_consumergroup_state" [consumergroup state]
         "1 for the current state of the group.";
     CommittedOffset Gauge "kafka_consumergroup_current_offset" [consumergroup topic partition]
-        "The committed offset; for a share group the first offset that is not done.";
+        "Committed offset. For a share group, the first unfinished offset.";
     CommittedOffsets Gauge "kafka_consumergroup_current_offset_sum" [consumergroup topic]
-        "The sum of the committed offsets of the topic's partitions.";
+        "Committed offsets, summed over the topic's partitions.";
     Lag Gauge "kafka_consumergroup_lag" [consumergroup topic partition]
-        "Number of offsets after the committed one: records, and markers of transactions. For a share group only those that are not done.";
+        "Consumer lag in offsets, including transaction markers. For a share group, only unfinished offsets count.";
     LagSum Gauge "kafka_consumergroup_lag_sum" [consumergroup topic]
-        "Number of offsets after the committed ones, for all partitions of the topic.";
+        "Consumer lag, summed over the topic's partitions.";
     LagSeconds Gauge "kafka_consumergroup_lag_seconds" [consumergroup topic partition]
-        "Age of the first record after the committed offset, by the timestamp of its batch; 0 if there is none.";
+        "Age of the first record after the committed offset, based on its batch timestamp. 0 if caught up.";
     Groups Gauge "kafka_coordinator_group_groupmetadatamanager_numgroups" []
         "Groups that this broker coordinates.";
     GroupOffsets Gauge "kafka_coordinator_group_groupmetadatamanager_numoffsets" []
         "Committed offsets of the groups that this broker coordinates.";
     ShareLocked Gauge "strandline_sharegroup_locked" [consumergroup topic partition]
-        "Number of records that members of the share group have locked. The partition's leader reports it.";
+        "Records locked by share group members. Reported by the leader.";
     ShareGivenUp Counter "strandline_sharegroup_given_up" [consumergroup topic partition]
-        "Records that the share group has given up: rejected, delivered too often, or written to a dead-letter topic.";
+        "Records that a share group rejected, dead-lettered or dropped at the delivery limit.";
 
     // Clients that push their metrics to this broker.
     ClientInstances Gauge "kafka_server_client_metrics_instance_count" []
-        "Clients that push their metrics to this broker, or have asked which.";
+        "Clients that push metrics to this broker or have requested their subscriptions.";
     ClientInfo Gauge "strandline_client_info" [client_id client_instance_id software attributes]
-        "1 for each of these clients, with its library and its own attributes, such as group_id=billing.";
+        "1 for each telemetry client, labeled with its library and attributes, such as group_id=billing.";
     ClientGauge Gauge "strandline_client_gauge" [client_id client_instance_id metric attributes]
-        "The last value that a client has pushed of a metric that may decrease, under the client's own name for it.";
+        "Latest value of a gauge pushed by a client.";
     ClientCounter Counter "strandline_client_counter" [client_id client_instance_id metric attributes]
-        "The sum of what a client has pushed to this broker of a metric that only increases, under the client's own name for it.";
+        "Running total of a counter that a client pushed to this broker.";
     ClientValuesLeftOut Counter "strandline_client_values_left_out" []
-        "Pushed values that were not stored, because a broker keeps 1,000 for a client and 20,000 for all.";
+        "Pushed values dropped at the limit of 1,000 per client or 20,000 per broker.";
 
     // The cluster, from the active controller.
     ActiveController Gauge "kafka_controller_kafkacontroller_activecontrollercount" []
@@ -271,27 +271,27 @@ metrics! {
     ActiveBrokers Gauge "kafka_controller_kafkacontroller_activebrokercount" []
         "Brokers that are not fenced.";
     FencedBrokers Gauge "kafka_controller_kafkacontroller_fencedbrokercount" []
-        "Registered brokers that are fenced, because they do not run or cannot be reached.";
+        "Registered brokers that are fenced because they are down or unreachable.";
     ClusterTopics Gauge "kafka_controller_kafkacontroller_globaltopiccount" []
-        "Topics of the cluster.";
+        "Topics in the cluster.";
     ClusterPartitions Gauge "kafka_controller_kafkacontroller_globalpartitioncount" []
-        "Partitions of the cluster.";
+        "Partitions in the cluster.";
     TopicPartitions Gauge "kafka_topic_partitions" [topic]
-        "Partitions of a topic.";
+        "Partitions in the topic.";
     MirrorTopic Gauge "strandline_mirror_topic" [topic source state]
-        "1 for each mirror topic, with the cluster id of its source, and its state: mirroring (read-only), stopping or stopped.";
+        "1 for each mirror topic, labeled with its source cluster ID and state: mirroring (read-only), stopping or stopped.";
     Offline Gauge "kafka_controller_kafkacontroller_offlinepartitionscount" []
-        "Partitions without a leader: they can be neither written nor read.";
+        "Leaderless partitions, which are unavailable for reads and writes.";
     Imbalanced Gauge "kafka_controller_kafkacontroller_preferredreplicaimbalancecount" []
-        "Partitions that are not led by the first of their replicas.";
+        "Partitions not led by their preferred replica.";
     Elections Summary "kafka_controller_controllerstats_leaderelectionrateandtimems" []
-        "Elections of partition leaders. It has only a count.";
+        "Partition leader elections. Only the count is reported.";
     UncleanElections Counter "kafka_controller_controllerstats_uncleanleaderelections" []
-        "Elections of a leader that may lack acknowledged records.";
+        "Unclean leader elections, which can lose acknowledged records.";
 
     // The process.
     Build Gauge "strandline_build_info" [version]
-        "1, with the version of the broker.";
+        "Always 1, labeled with the broker version.";
     Cpu Counter "process_cpu_seconds" []
         "CPU time of the process, in seconds.";
     Memory Gauge "process_resident_memory_bytes" []
@@ -300,7 +300,7 @@ metrics! {
 
 /// Returns the table as Markdown, for the documentation.
 pub fn markdown() -> String {
-    let mut page = String::from("| metric | type | labels | what it measures |\n|---|---|---|---|\n");
+    let mut page = String::from("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
     for metric in Metric::ALL {
         let Row { name, kind, labels, text } = metric.row();
         let suffix = if *kind == Kind::Counter { "_total" } else { "" };

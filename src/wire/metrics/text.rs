@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! # TYPE kafka_consumergroup_lag gauge
-//! # HELP kafka_consumergroup_lag Number of offsets after the committed one: records, and markers of transactions.
+//! # HELP kafka_consumergroup_lag Consumer lag in offsets, including transaction markers.
 //! kafka_consumergroup_lag{consumergroup="billing",topic="flights",partition="0"} 17
 //! # EOF
 //! ```
@@ -110,7 +110,7 @@ mod tests {
         samples.add(Metric::Members, &["a \"b\"\\\nc"], 2u64);
         insta::assert_snapshot!(encode(&samples, Format::OpenMetrics), @r#"
         # TYPE kafka_server_brokertopicmetrics_messagesin counter
-        # HELP kafka_server_brokertopicmetrics_messagesin Records that were appended to partitions that this broker leads.
+        # HELP kafka_server_brokertopicmetrics_messagesin Records appended to partitions led by this broker.
         kafka_server_brokertopicmetrics_messagesin_total 12
         kafka_server_brokertopicmetrics_messagesin_total{topic="flights"} 5
         # TYPE kafka_consumergroup_members gauge
