@@ -3,7 +3,7 @@ site_name: Strandline
 theme:
   # With the reader's own fonts, the site loads nothing from another host.
   font: false
-  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.footer, search.highlight]
 extra_css: [site.css]
 plugins:
   - search
@@ -30,68 +30,60 @@ plugins:
             show_source: false
             signature_crossrefs: true
 nav:
-  - Start:
-      - index.md
+  - Overview: index.md
+  - Getting started:
       - install.md
       - tutorial.md
-  - How to:
-      - Write and read:
-          - send.md
-          - consume.md
-          - tables.md
-          - find.md
-          - incremental.md
-          - asyncio.md
-          - web-service.md
-          - queues.md
-          - transactions.md
-          - schemas.md
-      - Process:
-          - query.md
-          - views.md
-          - pipelines.md
-          - joins.md
-          - features.md
-          - export.md
-          - pipeline-service.md
-          - postgres-capture.md
-          - postgres-sink.md
-          - iceberg.md
-          - big-data.md
-      - Test:
-          - testing.md
-          - existing-tests.md
-          - forks.md
-          - faults.md
-          - crash-points.md
-          - replay.md
-      - Move here:
-          - move.md
-          - replace-container.md
-          - other-clients.md
-      - Operate:
-          - server.md
-          - containers.md
-          - bucket.md
-          - clusters.md
-          - operations.md
-          - secure-clients.md
-          - secure-broker.md
-          - authorization.md
-          - backup.md
-          - second-site.md
-          - tiered-storage.md
-          - monitoring.md
-          - console.md
-          - troubleshooting.md
-  - Explanations:
       - concepts.md
-      - choices.md
+  - Python client:
+      - send.md
+      - consume.md
+      - tables.md
+      - find.md
+      - schemas.md
       - delivery.md
+      - transactions.md
+      - queues.md
+      - asyncio.md
+      - web-service.md
+      - other-clients.md
+      - big-data.md
+  - Testing:
+      - testing.md
+      - existing-tests.md
+      - faults.md
+      - crash-points.md
+      - forks.md
+  - SQL and stream processing:
+      - query.md
+      - views.md
+      - pipelines.md
       - late-rows.md
+      - joins.md
+      - features.md
+      - export.md
+      - postgres-capture.md
+      - postgres-sink.md
+      - iceberg.md
+      - pipeline-service.md
+  - Deployment:
+      - server.md
+      - containers.md
+      - clusters.md
+      - bucket.md
+      - tiered-storage.md
+      - move.md
+      - secure-clients.md
+      - secure-broker.md
+      - authorization.md
+  - Operations:
+      - operations.md
       - durability.md
-      - restores.md
-      - architecture.md
+      - backup.md
+      - second-site.md
+      - monitoring.md
+      - console.md
+      - troubleshooting.md
   - Reference:
       - command-line.md
       - configuration.md
@@ -101,7 +93,7 @@ nav:
       - compatibility.md
       - reference/platforms.md
       - glossary.md
-      - Rules by feature:
+      - By feature:
           - reference/clients.md
           - reference/queues.md
           - reference/jobs.md
@@ -123,11 +115,11 @@ nav:
           - reference/bucket.md
           - reference/console.md
           - doctor.md
-  - Python:
+  - Python API:
       - reference/python/index.md
       - reference/python/functions.md
-      - Types of arguments: reference/python/typing.md
-      - Types of results: reference/python/types.md
+      - Argument types: reference/python/typing.md
+      - Result types: reference/python/types.md
       - reference/python/errors.md
       - strandline.testing: reference/python/testing.md
       - strandline.explore: reference/python/explore.md
@@ -177,7 +169,8 @@ nav:
           - Transaction: reference/python/transaction.md
           - View: reference/python/view.md
           - ViewRun: reference/python/view-run.md
-  - Project:
+  - Design and development:
+      - architecture.md
       - benchmarks.md
       - releases.md
       - development.md

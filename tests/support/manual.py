@@ -24,9 +24,10 @@ def blocks(page: Path) -> list[Block]:
     return [Block(*found) for found in FENCE.findall(page.read_text())]
 
 
-def part(name: str) -> list[Path]:
-    """Return the pages of a top-level part of the navigation."""
-    [entries] = re.findall(rf"^  - {name}:\n((?:    .*\n)+)", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+def guides() -> list[Path]:
+    """Return the pages that precede the reference in the navigation."""
+    config = (ROOT / "mkdocs.yml").read_text()
+    entries = config[config.index("\nnav:") : config.index("\n  - Reference:")]
     return [DOCS / page for page in re.findall(r"[\w/-]+\.md", entries)]
 
 

@@ -156,7 +156,7 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operato
         configs = " ".join(f"--config {key}={value}" for key, value in TOPIC.items())
         operator.run(
             *(f"strandline serve secure/node-{node}/server.properties" for node in (1, 2, 3)),
-            *commands("Operate a cluster"),
+            *commands("Cluster maintenance"),
             f"strandline topics create flights --partitions 4 {configs} $admin",
             "strandline acls create --allow User:alice --operation read --operation write --topic flights $admin",
         )
@@ -221,7 +221,7 @@ def until_all_present_their_certificates(operator: Operator) -> None:
 
 def test_a_new_ca_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
-    steps, old = commands("Change to a new CA"), (operator.folder / "secure/ca.pem").read_text()
+    steps, old = commands("Rotate the CA"), (operator.folder / "secure/ca.pem").read_text()
     # Each block has a new client, with the properties of that time.
     for first in range(0, len(steps), 2):
         with traffic(operator, acknowledged):

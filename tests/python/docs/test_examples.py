@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 from support.brokers import free_port, read_line, strandline_binary, tail
-from support.manual import DOCS, FENCE, PAGES, blocks, name_of, part
+from support.manual import FENCE, PAGES, blocks, guides, name_of
 from support.postgres import for_examples
 
 # These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_procedures.py`.
@@ -57,7 +57,7 @@ def program(page: Path) -> str:
 
 def commands(page: Path) -> list[tuple[str, str]]:
     """Return the commands of a guide or the tutorial, each with the output that the page shows."""
-    if page not in [*part("How to"), DOCS / "tutorial.md"] or name_of(page) in COMMANDS_ELSEWHERE:
+    if page not in guides() or name_of(page) in COMMANDS_ELSEWHERE:
         return []
     text = page.read_text().partition(SECTION_ELSEWHERE)[0]
     session = "".join(body for language, _, body in FENCE.findall(text) if language == "console")
