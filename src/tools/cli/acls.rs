@@ -32,36 +32,36 @@ pub(super) struct Acls {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the ACLs; the options select some of them
+    /// List ACLs, optionally filtered by resource, principal or operation
     List(Selection),
     /// Allow or deny operations on a resource
     Create(Create),
-    /// Delete the ACLs that the options select, and list them
+    /// Delete and print the ACLs that match the filters
     Delete(Selection),
 }
 
 /// A resource. Without any of the options, all of them.
 #[derive(Debug, Args)]
 struct Resource {
-    /// A topic, or * for all
+    /// Topic name, or * for all topics
     #[arg(long, value_name = "NAME", group = "resource")]
     topic: Option<String>,
-    /// A consumer group, or * for all
+    /// Consumer group ID, or * for all groups
     #[arg(long, value_name = "NAME", group = "resource")]
     group: Option<String>,
-    /// A transactional id, or * for all
+    /// Transactional ID, or * for all IDs
     #[arg(long, value_name = "ID", group = "resource")]
     transactional_id: Option<String>,
-    /// A user whose delegation tokens others may create and list, such as User:alice, or * for all
+    /// User for whom delegation tokens can be created and listed, such as User:alice, or * for all users
     #[arg(long, value_name = "PRINCIPAL", group = "resource")]
     user_principal: Option<String>,
-    /// A delegation token, or * for all
+    /// Delegation token ID, or * for all tokens
     #[arg(long, value_name = "ID", group = "resource")]
     delegation_token: Option<String>,
-    /// The cluster
+    /// Use the cluster as the resource
     #[arg(long, group = "resource")]
     cluster: bool,
-    /// Every resource whose name begins so
+    /// Treat the resource name as a prefix
     #[arg(long, requires = "resource", conflicts_with = "cluster")]
     prefixed: bool,
 }
@@ -88,10 +88,10 @@ impl Resource {
 struct Selection {
     #[command(flatten)]
     resource: Resource,
-    /// The principal in the ACL, such as User:alice
+    /// Match this principal, such as User:alice
     #[arg(long)]
     principal: Option<Principal>,
-    /// The operation in the ACL
+    /// Match this operation
     #[arg(long)]
     operation: Option<Operation>,
 }
@@ -114,16 +114,16 @@ impl Selection {
 struct Create {
     #[command(flatten)]
     resource: Resource,
-    /// A principal to allow, such as User:alice, or User:* for all (may be repeated)
+    /// Principal to allow, such as User:alice, or User:* for all users (may be repeated)
     #[arg(long, value_name = "PRINCIPAL", required_unless_present = "deny")]
     allow: Vec<Principal>,
-    /// A principal to deny (may be repeated)
+    /// Principal to deny (may be repeated)
     #[arg(long, value_name = "PRINCIPAL")]
     deny: Vec<Principal>,
-    /// read, write, create, delete, alter, describe, all, ... (may be repeated)
+    /// Operation, such as read, write, create, delete, alter, describe or all (may be repeated)
     #[arg(long = "operation", value_name = "OPERATION", required = true)]
     operations: Vec<Operation>,
-    /// The only client address to which the ACLs apply
+    /// Apply the ACLs only to clients at this IP address
     #[arg(long, value_name = "ADDRESS", default_value = WILDCARD)]
     host: String,
 }

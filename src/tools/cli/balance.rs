@@ -18,20 +18,20 @@ const BETWEEN_LINES: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster balance --throttle 50000000 -b 10.0.0.1:9092")]
 pub(super) struct Balance {
-    /// Only print the plan
+    /// Print the plan without applying it
     #[arg(long)]
     dry_run: bool,
-    /// Limit the moves to this many bytes per second at each broker, until they are done
+    /// Limit reassignment traffic to this many bytes per second per broker until the moves complete
     #[arg(long, value_name = "BYTES", value_parser = super::connect::throttle::<1>)]
     throttle: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Drain {
-    /// The brokers, which may be down
+    /// Node IDs of the brokers to drain. They do not have to be running
     #[arg(value_name = "ID", required = true)]
     brokers: Vec<NodeId>,
-    /// Do not remove their votes in the metadata quorum, because they will return
+    /// Keep the brokers as voters in the metadata quorum, for temporary maintenance
     #[arg(long)]
     keep_vote: bool,
     #[command(flatten)]

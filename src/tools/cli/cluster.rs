@@ -34,41 +34,42 @@ pub(super) struct Cluster {
     action: Action,
     #[command(flatten)]
     connect: Connect,
-    /// Controllers that know the active one, instead of brokers (add-voter, remove-voter)
+    /// Connect to these controllers instead of brokers (for add-voter and remove-voter)
     #[arg(short = 'C', long, global = true, value_name = "HOST:PORT,..", conflicts_with = "bootstrap_server")]
     bootstrap_controller: Option<String>,
-    /// Print one JSON object
+    /// Print the result as a JSON object
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show the brokers, their health, the controller, and partitions without a leader, under-replicated, at or under their
-    /// min ISR; exits with 1 while full disks refuse writes
+    /// Show broker health, the controller, and partitions that are leaderless, under-replicated, or at or below their
+    /// minimum ISR. Exits with status 1 if a full disk is blocking writes
     Status {
-        /// First wait until all brokers are active and have room, and all replicas are in sync
+        /// Wait until all brokers are active and have free disk space, and all replicas are in sync
         #[arg(long)]
         wait: bool,
     },
-    /// Move replicas until the brokers have about the same bytes, replicas and leaders; continues after an interruption
+    /// Spread data, replicas and leaders evenly across brokers. Run it again to resume after an interruption
     Balance(Balance),
-    /// Cordon brokers, move all their replicas to others, and remove their votes; continues after an interruption
+    /// Cordon brokers, move their replicas elsewhere, and remove them from the metadata quorum. Run it again to resume
+    /// after an interruption
     #[command(after_help = "Example: strandline cluster drain 4 --throttle 50000000 -b 10.0.0.1:9092")]
     Drain(Drain),
-    /// Let a drained broker get replicas again
+    /// Allow a drained broker to host replicas again
     Uncordon {
-        /// The broker
+        /// Node ID of the broker
         id: NodeId,
     },
-    /// Remove a drained and stopped node from the cluster, as a broker and as a controller
+    /// Remove the broker and controller registrations of a drained, stopped node
     Unregister {
-        /// The node
+        /// ID of the node to remove
         id: NodeId,
     },
-    /// Add a controller to the voters of the metadata quorum, as `kafka-metadata-quorum.sh add-controller` does
+    /// Add a controller to the metadata quorum, like `kafka-metadata-quorum.sh add-controller`
     AddVoter(AddVoter),
-    /// Remove a voter, as `kafka-metadata-quorum.sh remove-controller` does
+    /// Remove a controller from the metadata quorum, like `kafka-metadata-quorum.sh remove-controller`
     RemoveVoter(RemoveVoter),
 }
 

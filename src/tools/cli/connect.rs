@@ -26,13 +26,13 @@ use super::output::Output;
 /// The options for the connection to a cluster.
 #[derive(Debug, Args)]
 pub(super) struct Connect {
-    /// Brokers of the cluster, one is enough [default: 127.0.0.1:9092]
+    /// Bootstrap servers of the cluster [default: 127.0.0.1:9092]
     #[arg(short = 'b', long, global = true, value_name = "HOST:PORT,..")]
     bootstrap_server: Option<String>,
-    /// File with client configs, such as those for TLS and authentication: the file that Kafka's tools read
+    /// Kafka client properties file, for example with TLS and authentication settings
     #[arg(long, global = true, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// A client config, by Kafka's name (may be repeated)
+    /// Kafka client config, such as client.id=loader (may be repeated)
     #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
     client_configs: Vec<Secret>,
     /// The option that has named the file, if it is another one.

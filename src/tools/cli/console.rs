@@ -18,21 +18,21 @@ const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline console 127.0.0.1:9092 --open")]
 pub(super) struct Console {
-    /// Brokers of the cluster, one is enough [default: 127.0.0.1:9092]
+    /// Bootstrap servers of the cluster [default: 127.0.0.1:9092]
     #[arg(value_name = "HOST:PORT,..")]
     bootstrap: Option<String>,
     #[command(flatten)]
     connect: Connect,
-    /// Address of the page; port 0 picks a free one. Everyone who can open it can read all records
+    /// Address to serve the console on; port 0 picks a free port. Anyone who can reach it can read all records
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     http: String,
-    /// URL of the schema registry, to show values in Avro and Protobuf [default: schema.registry.url of the client configs]
+    /// Schema registry URL, for decoding Avro and Protobuf values [default: the schema.registry.url client config]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
-    /// Let the page change configs
+    /// Allow editing configs in the console
     #[arg(long)]
     allow_changes: bool,
-    /// Open the page in the browser
+    /// Open the console in a browser
     #[arg(long)]
     open: bool,
 }

@@ -34,7 +34,7 @@ const CLOSE: Duration = Duration::from_secs(5);
 #[command(after_help = "Example: strandline consume flights -e -f '%p %o %k=%v\\n'\n         \
                   strandline consume flights -G readers -o beginning -J | jq .payload")]
 pub(super) struct Consume {
-    /// The topics
+    /// Topics to read
     #[arg(required_unless_present = "kcat_topics", value_name = "TOPIC")]
     topics: Vec<String>,
     /// kcat's way to name a topic
@@ -46,34 +46,35 @@ pub(super) struct Consume {
     /// kcat's option for unbuffered output, which has no effect here, because each poll is flushed
     #[arg(short = 'u', hide = true)]
     _unbuffered: bool,
-    /// Print no notes on stderr
+    /// Suppress informational messages on stderr
     #[arg(short = 'q', long)]
     quiet: bool,
     #[command(flatten)]
     connect: Connect,
-    /// Where to start: beginning, end, stored, an offset, -N (before the end), s@MS or s@DATETIME; also e@ to end there
-    /// [default: beginning; with -G stored]
+    /// Start position: beginning, end, stored, an offset, -N (N records before the end), s@MS or s@DATETIME. Use e@MS
+    /// or e@DATETIME to set an end time [default: beginning, or stored with -G]
     #[arg(short = 'o', long = "offset", value_name = "WHERE", allow_hyphen_values = true)]
     offsets: Vec<String>,
     /// Read only these partitions
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',', conflicts_with = "group")]
     partitions: Vec<i32>,
-    /// Read as a member of this group, and commit
+    /// Join this consumer group and commit offsets
     #[arg(short = 'G', long)]
     group: Option<String>,
     /// Stop after this many records
     #[arg(short = 'c', long)]
     count: Option<u64>,
-    /// Stop at the current end of the partitions
+    /// Exit after reaching the current end of every partition
     #[arg(short = 'e', long)]
     exit: bool,
-    /// Format of a record: %v %k %o %p %t %T %h %K %S, \n \t \xHH [default: %v\n]
+    /// Output format string: %v value, %k key, %o offset, %p partition, %t topic, %T timestamp, %h headers, %K key
+    /// size, %S value size. Supports \n, \t and \xHH [default: %v\n]
     #[arg(short = 'f', long)]
     format: Option<String>,
-    /// Print key and value, with this separator between them
+    /// Print the key before the value, separated by SEP
     #[arg(short = 'K', long, value_name = "SEP", conflicts_with_all = ["format", "json"])]
     key_delimiter: Option<String>,
-    /// Print one JSON object per line, with kcat's keys
+    /// Print one JSON object per line, in kcat's format
     #[arg(short = 'J', long, conflicts_with = "format")]
     json: bool,
     /// Print nulls as NULL

@@ -13,15 +13,15 @@ use super::table::Table;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline doctor kafka.example:9092 --topic flights --group readers\n\n\
-                  The exit code is 1 if there is a problem. Run it on the host of the client that reads nothing.")]
+                  Run this on the same host as the affected client. Exits with status 1 if a problem is found.")]
 pub(super) struct Doctor {
-    /// Brokers of the cluster, one is enough [default: 127.0.0.1:9092]
+    /// Bootstrap servers of the cluster [default: 127.0.0.1:9092]
     #[arg(value_name = "BOOTSTRAP", conflicts_with = "bootstrap_server")]
     bootstrap: Option<String>,
-    /// Examine this topic (may be repeated)
+    /// Also check this topic (may be repeated)
     #[arg(long = "topic", value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Examine this consumer group
+    /// Also check this consumer group
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     #[command(flatten)]

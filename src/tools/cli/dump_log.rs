@@ -24,26 +24,26 @@ use fields::Fields;
                   strandline dump-log --verify data/flights-0/*"
 )]
 pub(super) struct DumpLog {
-    /// Files of a partition's folder (.log, .index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint,
-    /// partition.metadata) or of a data dir's root (*-offset-checkpoint)
+    /// Files from a partition directory (.log, .index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint,
+    /// partition.metadata) or from the data directory itself (*-offset-checkpoint)
     #[arg(value_name = "FILE", required_unless_present = "listed")]
     files: Vec<PathBuf>,
     /// The same, in the form of Kafka's tool
     #[arg(long = "files", value_name = "FILE,..", value_delimiter = ',', hide = true)]
     listed: Vec<PathBuf>,
-    /// Show each record, with its key and value
+    /// Print each record, including its key and value
     #[arg(long)]
     print_data_log: bool,
-    /// Show each record, without key and value
+    /// Print each record's metadata, without its key and value
     #[arg(long)]
     deep_iteration: bool,
-    /// With --print-data-log: only the key and value of a record
+    /// With --print-data-log, print only keys and values
     #[arg(long)]
     skip_record_metadata: bool,
-    /// Check everything and print one line per file
+    /// Verify the files and print a one-line summary of each
     #[arg(long, conflicts_with_all = ["print_data_log", "deep_iteration", "json"])]
     verify: bool,
-    /// Read only this many bytes of a segment
+    /// Read at most this many bytes of each segment
     #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<u64>)]
     max_bytes: Option<u64>,
     /// Print one JSON object per line

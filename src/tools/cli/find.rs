@@ -33,30 +33,32 @@ const PROGRESS: Duration = Duration::from_millis(250);
 #[command(after_help = "Example: strandline find 4711\n         \
                         strandline find ada@example.com --topics orders,mails --start 1d --format json")]
 pub(super) struct Find {
-    /// The text to find in keys, values and headers, in upper or lower case
+    /// Text to search for in keys, values and headers (case-insensitive)
     #[arg(value_name = "TEXT")]
     text: String,
     #[command(flatten)]
     connect: Connect,
-    /// Search only these topics [default: all but Kafka's internal topics]
+    /// Topics to search [default: all except internal topics]
     #[arg(short = 't', long, alias = "topic", value_name = "NAME,..", value_delimiter = ',')]
     topics: Vec<String>,
-    /// Start of each topic: earliest, an offset, a time like 2013-01-01T05:15:00Z, or a duration back from now (15m, 7d)
+    /// Start position in each topic: earliest, an offset, a timestamp (2013-01-01T05:15:00Z), or a duration before now
+    /// (15m, 7d)
     #[arg(long, value_name = "WHERE", default_value = "earliest")]
     start: String,
-    /// End, in the same forms; the record there is not included
+    /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
-    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    /// Schema registry URL [default: the schema.registry.url client config]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
-    /// Largest number of hits; the oldest are shown
+    /// Maximum number of matches to show, oldest first
     #[arg(long, value_name = "N", default_value_t = LIMIT)]
     limit: usize,
-    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    /// Output format: table, json (one object per line), csv, arrow (Arrow IPC stream) or parquet
     #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker, or one in an object store, instead of a cluster, without changing it
+    /// Read from storage instead of a running cluster: a stopped broker's data directory, or the URL of a data
+    /// directory in an object store. Nothing is modified
     #[arg(long, value_name = "DIR", value_parser = super::data_dir())]
     data_dir: Option<PathBuf>,
 }

@@ -38,33 +38,35 @@ const METADATA_VERSION: &str = "4.3-IV0";
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline format -t MkU3OEVBNTcwNTJENDM2Qg --standalone -c server.properties")]
 pub(super) struct Format {
-    /// Kafka's server.properties, with the node's id and data dir
+    /// Kafka server.properties file that sets the node ID and data directory
     file: Option<PathBuf>,
-    /// The same, as Kafka's option
+    /// Alternative to the FILE argument, for compatibility with kafka-storage.sh
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
     config: Option<PathBuf>,
-    /// A broker config, which overrides the file (may be repeated)
+    /// Broker config that overrides the properties file (may be repeated)
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<Secret>,
-    /// Folder of the records (log.dirs)
+    /// Data directory (log.dirs)
     #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     data_dir: Option<PathBuf>,
-    /// Id of the cluster, the same for all its nodes [default: a new one, which is printed]
+    /// Cluster ID, which must be the same on every node [default: generate and print a new ID]
     #[arg(short = 't', long, value_name = "ID")]
     cluster_id: Option<String>,
     /// Make this controller the only voter of a new cluster
     #[arg(short, long)]
     standalone: bool,
-    /// The first voters of a new cluster, id@host:port:directory,...; the same for all of its nodes
+    /// Initial voters of a new cluster, as a comma-separated list of id@host:port:directory. Must be the same on every
+    /// node
     #[arg(short = 'I', long, value_name = "VOTERS", conflicts_with = "standalone")]
     initial_controllers: Option<String>,
-    /// Let this node find the voters through controller.quorum.bootstrap.servers
+    /// Discover the voters through controller.quorum.bootstrap.servers
     #[arg(short = 'N', long, conflicts_with_all = ["standalone", "initial_controllers"])]
     no_initial_controllers: bool,
-    /// A first user: SCRAM-SHA-256=[name=alice,password=...], also SCRAM-SHA-512 and iterations=8192 (may be repeated)
+    /// Create an initial user: SCRAM-SHA-256=[name=alice,password=...]. Also accepts SCRAM-SHA-512 and iterations=8192
+    /// (may be repeated)
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
     add_scram: Vec<Secret>,
-    /// Do nothing if the data dir is already formatted
+    /// Do nothing if the data directory is already formatted
     #[arg(short = 'g', long)]
     ignore_formatted: bool,
 }

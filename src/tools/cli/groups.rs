@@ -43,26 +43,26 @@ pub(super) struct Groups {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the groups
+    /// List groups
     List,
-    /// Show the members, offsets and lag of a group; for a queue also its waiting, locked and given-up jobs
+    /// Show a group's members, offsets and lag. For a queue, also count waiting, locked and failed jobs
     Describe {
-        /// The group
+        /// Group ID
         group: String,
     },
-    /// Delete groups and their offsets; they must have no members
+    /// Delete groups and their offsets. The groups must have no active members
     Delete {
-        /// The groups
+        /// IDs of the groups to delete
         #[arg(required = true)]
         groups: Vec<String>,
     },
-    /// Set the offsets of a group without members; prints the plan, and applies it with --execute
+    /// Reset the offsets of an inactive group. Only prints the plan unless you pass --execute
     Reset(Reset),
-    /// Send the dead-letter records of a group back to the topics that they came from, each once
+    /// Resend a group's dead-letter records to their original topics, skipping those already resent
     Redrive {
-        /// The group
+        /// Group ID
         group: String,
-        /// The dead-letter topic
+        /// Dead-letter topic to read from
         #[arg(long, value_name = "TOPIC")]
         from: String,
     },
@@ -70,18 +70,18 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct Reset {
-    /// The group
+    /// Group ID
     group: String,
-    /// A topic, or some of its partitions: flights:0,2 (may be repeated)
+    /// Topic to reset, optionally with partitions, such as flights:0,2 (may be repeated)
     #[arg(long = "topic", value_name = "TOPIC[:N,..]", required = true)]
     topics: Vec<String>,
-    /// earliest, latest, or an offset
+    /// New position: earliest, latest or an offset
     #[arg(long, value_name = "WHERE", required_unless_present = "to_datetime")]
     to: Option<String>,
-    /// The first record at or after this time: 2013-01-01T05:15:00Z, or milliseconds
+    /// Reset to the first record at or after this time, in ISO 8601 (2013-01-01T05:15:00Z) or epoch milliseconds
     #[arg(long, value_name = "DATETIME", conflicts_with = "to")]
     to_datetime: Option<String>,
-    /// Only print the plan; this is the default without --execute
+    /// Print the plan without applying it (the default)
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
     /// Apply the plan

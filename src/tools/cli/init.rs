@@ -17,37 +17,37 @@ use super::{Failure, os};
                         strandline init secure --renew --days 365")]
 #[command(group(clap::ArgGroup::new("change").conflicts_with_all(["hosts", "nodes", "users", "target"])))]
 pub(super) struct Init {
-    /// The folder to create, or to change
+    /// Cluster directory to create or update
     #[arg(value_parser = super::local_path())]
     folder: PathBuf,
-    /// A host for each node; nodes on the same host get the next ports [default: three times localhost]
+    /// Hostname of each node. Nodes on the same host use consecutive ports [default: three nodes on localhost]
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
-    /// The number of nodes on this machine, if there are no hosts
+    /// Number of local nodes to create when no hosts are given
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
     nodes: u16,
-    /// The port for clients of the first node; controllers use the next one
+    /// Client port of the first node. Its controller uses the next port
     #[arg(long, default_value_t = 9092, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
-    /// A further user, besides admin (may be repeated)
+    /// User to create in addition to admin (may be repeated)
     #[arg(long = "user", value_name = "NAME")]
     users: Vec<String>,
-    /// The folder that will have the nodes' folders on their hosts [default: the folder to create]
+    /// Parent directory where the node directories will be installed on their hosts [default: FOLDER]
     #[arg(long, value_name = "DIR", value_parser = super::local_path())]
     target: Option<PathBuf>,
-    /// How many days the certificates are valid
+    /// Certificate lifetime, in days
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Add a node on this host to the cluster in the folder
+    /// Add a node on this host to an existing cluster directory
     #[arg(long, value_name = "HOST", group = "change")]
     add: Option<String>,
-    /// Give each node in the folder a new key and certificate
+    /// Issue a new key and certificate for every node
     #[arg(long, group = "change")]
     renew: bool,
-    /// Make a new CA, which nodes and clients trust besides the old one; --renew comes next
+    /// Create a new CA that is trusted alongside the old one. Run --renew next
     #[arg(long, group = "change")]
     new_ca: bool,
-    /// Trust only the newest CA; this comes after --new-ca and --renew
+    /// Trust only the newest CA. Run this after --new-ca and --renew
     #[arg(long, group = "change")]
     drop_old_ca: bool,
 }

@@ -60,7 +60,7 @@ pub use sql::{Engine, Query, Results, Rows};
 #[command(
     name = "strandline",
     version,
-    about = "Kafka-compatible event streaming, in one small binary",
+    about = "Kafka-compatible event streaming in a single binary",
     max_term_width = 100
 )]
 struct Cli {
@@ -70,19 +70,19 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a broker until SIGTERM or Ctrl-C, or while a command runs
+    /// Run a broker until interrupted, or for the duration of a command
     Serve(serve::Serve),
-    /// Write a cluster with TLS, users and access control: the settings, certificates and data dir of each node
+    /// Generate configs, certificates and data directories for a cluster with TLS, users and ACLs
     Init(init::Init),
-    /// Prepare the data dir of a node in a cluster of several, before its first start
+    /// Format a node's data directory before it joins a multi-node cluster
     Format(format::Format),
-    /// Send a year of real flights through a broker (comes with the Python package)
+    /// Stream a year of flight data through a broker (requires the Python package)
     Demo(InPython),
-    /// Run the pipelines, sinks and captures of a Python file as a service (comes with the Python package)
+    /// Run the jobs defined in a Python file as a service (requires the Python package)
     Run(InPython),
-    /// Serve a web page that shows any Kafka cluster
+    /// Serve a web console for any Kafka cluster
     Console(console::Console),
-    /// Show brokers, voters and partitions with problems; add or remove voters
+    /// Check cluster health, balance or drain brokers, and manage the metadata quorum
     Cluster(cluster::Cluster),
     /// List, create, describe, alter, reassign and delete topics
     Topics(topics::Topics),
@@ -90,37 +90,37 @@ enum Command {
     Groups(groups::Groups),
     /// List, describe and abort transactions
     Transactions(transactions::Transactions),
-    /// List users, set their passwords and delete them
+    /// Manage SCRAM users and passwords
     Users(users::Users),
     /// List, create and delete ACLs
     Acls(acls::Acls),
-    /// List, set and delete quotas of users, client ids and addresses
+    /// Manage quotas for users, client IDs and IP addresses
     Quotas(quotas::Quotas),
     /// Create, list, renew and expire delegation tokens
     Tokens(tokens::Tokens),
-    /// Send the lines of stdin or of files to a topic
+    /// Send lines from stdin or files to a topic
     Produce(produce::Produce),
-    /// Send the rows of a table to a topic: CSV, JSON lines, Arrow or Parquet
+    /// Load a CSV, JSON, Arrow or Parquet file into a topic
     Load(load::Load),
-    /// Write the records of topics to stdout
+    /// Print records from topics
     Consume(consume::Consume),
-    /// Write a topic as a table to stdout: aligned, as JSON, CSV, Arrow or Parquet
+    /// Read a topic as a table and output it as text, JSON, CSV, Arrow or Parquet
     Scan(scan::ScanTopic),
-    /// Run SQL on topics, and write the result as scan does (comes with the Python package)
+    /// Query topics with SQL (requires the Python package)
     Sql(sql::Sql),
-    /// Search all topics for a text, and show which groups have read each record
+    /// Search topics for text, and show which groups have consumed each match
     Find(find::Find),
-    /// Keep a live copy of any Kafka cluster, with the same offsets; promote it, or fail over
+    /// Replicate any Kafka cluster with its offsets preserved, for migration or disaster recovery
     Mirror(mirror::Mirror),
-    /// Write a snapshot of any Kafka cluster: a backup, or a fixture for tests
+    /// Write a snapshot of any Kafka cluster, for use as a backup or test fixture
     Snapshot(snapshot::Snapshot),
-    /// Make a data dir of a snapshot, also as of an earlier moment
+    /// Restore a snapshot into a data directory, optionally to an earlier point in time
     Restore(restore::Restore),
-    /// Check that a snapshot is complete and undamaged
+    /// Verify the integrity of a snapshot
     Verify(restore::Verify),
-    /// Find out why a client reads or writes nothing, on any Kafka cluster
+    /// Diagnose why a client cannot produce or consume, on any Kafka cluster
     Doctor(doctor::Doctor),
-    /// Show and check the files of a partition: segments, indexes, snapshots, checkpoints
+    /// Inspect and verify log segments, indexes, producer snapshots and checkpoints
     DumpLog(dump_log::DumpLog),
 }
 

@@ -38,50 +38,50 @@ const CLOSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each row is a JSON object. Numbers keep their digits; dates, and numbers that two countries read \
-                        differently (1.234), stay text. Files packed with gzip, zstd or zip are unpacked.\n\n\
+    after_help = "Each row is sent as a JSON object. Numbers keep full precision. Dates and ambiguous numbers \
+                        (such as 1.234) are sent as strings. gzip, zstd and zip files are decompressed automatically.\n\n\
                         Example: strandline load flights flights.csv --key carrier --keep-key\n         \
                         strandline load orders Bestellungen.csv --encoding windows-1252 --decimal ,"
 )]
 pub(super) struct Load {
-    /// The topic
+    /// Topic to write to
     topic: String,
-    /// The file; - is stdin
+    /// File to load, or - for stdin
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
     connect: Connect,
-    /// The column whose values become the keys
+    /// Column to use as the record key
     #[arg(short = 'k', long, value_name = "COLUMN")]
     key: Option<String>,
-    /// Keep the column of --key in the values too [default]
+    /// Also include the key column in the value [default]
     #[arg(long, requires = "key", conflicts_with = "no_keep_key")]
     keep_key: bool,
-    /// Leave the column of --key out of the values
+    /// Exclude the key column from the value
     #[arg(long, requires = "key")]
     no_keep_key: bool,
-    /// Format of the file [default: from the end of its name]
+    /// File format [default: detected from the file extension]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<Format>,
-    /// Character encoding of the file, such as windows-1252 [default: from its byte order mark, or utf-8]
+    /// Character encoding, such as windows-1252 [default: detected from the byte order mark, otherwise utf-8]
     #[arg(long, value_parser = text::encoding, value_name = "NAME")]
     encoding: Option<&'static encoding_rs::Encoding>,
-    /// For CSV: the separator between cells [default: one of , ; | and tab, found in the file]
+    /// CSV field separator [default: detect comma, semicolon, pipe or tab]
     #[arg(short = 's', long, value_name = "SEP")]
     separator: Option<String>,
-    /// For CSV: the decimal sign [default: found in the cells]
+    /// CSV decimal separator [default: detected from the data]
     #[arg(long, value_parser = decimal, value_name = "SIGN")]
     decimal: Option<Decimal>,
-    /// For CSV: the line with the column names; 0 if there is none [default: the first with several names]
+    /// Line number of the CSV header, or 0 for no header [default: the first line with multiple names]
     #[arg(long, value_name = "LINE")]
     header: Option<u64>,
-    /// For CSV: the number of rows at the end that are no records, such as remarks [default: rows of totals]
+    /// Number of trailing CSV rows to skip, such as footnotes [default: skip rows that contain totals]
     #[arg(long, value_name = "N")]
     skip_footer: Option<u64>,
-    /// For CSV: columns that are text, also if they look like numbers (may be repeated)
+    /// CSV column to read as text even if it looks numeric (may be repeated)
     #[arg(long, value_name = "COLUMN")]
     text: Vec<String>,
-    /// Compression of the batches: none, gzip, snappy, lz4, zstd
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
     #[arg(short = 'z', long, value_name = "CODEC")]
     compression: Option<String>,
     #[command(flatten)]
@@ -90,13 +90,13 @@ pub(super) struct Load {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Cells with a separator between them
+    /// Delimited text
     Csv,
-    /// JSON objects: one per line, or one list of them
+    /// Newline-delimited JSON objects, or a JSON array of objects
     Jsonl,
-    /// Arrow's file or stream format
+    /// Arrow IPC file or stream
     Arrow,
-    /// A Parquet file
+    /// Parquet file
     Parquet,
 }
 

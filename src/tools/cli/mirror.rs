@@ -30,7 +30,7 @@ use super::table::Table;
 pub(super) struct Mirror {
     #[command(flatten)]
     connect: Connect,
-    /// Only these topics [default: all but internal ones]
+    /// Topics to mirror [default: all except internal topics]
     #[arg(long, global = true, value_name = "NAME,..", value_delimiter = ',')]
     topics: Option<Vec<String>>,
     #[command(subcommand)]
@@ -39,58 +39,60 @@ pub(super) struct Mirror {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Copy topics, groups and schemas, until SIGTERM, Ctrl-C, or the promotion of all topics
+    /// Replicate topics, group offsets and schemas until interrupted or until all topics are promoted
     Run {
         #[command(flatten)]
         source: Source,
-        /// Where the topics begin that this run creates at its start: earliest, latest, a time, or a duration back from now
+        /// Start position for the mirror topics created at startup: earliest, latest, a timestamp, or a duration before
+        /// now
         #[arg(long, value_name = "TIME", default_value = "earliest")]
         start: String,
-        /// A topic config that overrides the source's (may be repeated)
+        /// Topic config that overrides the source topic's value (may be repeated)
         #[arg(long, value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// End when all that exists now is copied
+        /// Exit after copying the records that currently exist
         #[arg(long, value_name = "END", value_parser = ["latest"])]
         until: Option<String>,
-        /// Serve the state and the lag of each topic at /metrics, on this port of 127.0.0.1, or at HOST:PORT
+        /// Serve per-topic state and lag at /metrics. Accepts HOST:PORT, or a port on 127.0.0.1
         #[arg(long, value_name = "PORT")]
         metrics: Option<String>,
     },
-    /// Show the state, the lag and the failover offsets of each topic, and what is not copied; exits with 1 if one has failed
+    /// Show each topic's state, lag and failover offsets, and list anything that is not replicated. Exits with status 1
+    /// if a topic has failed
     Status {
         #[command(flatten)]
         source: Source,
-        /// One JSON object per line instead of a table
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
     },
-    /// Copy the rest, and make the topics writable; stop the clients of the source first
+    /// Copy the remaining records and make the topics writable. Stop the source cluster's clients first
     Promote {
         #[command(flatten)]
         source: Source,
-        /// How long to wait for the source to be quiet and the copy to be complete
+        /// Maximum time to wait for the source to go idle and the mirror to catch up
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = super::tokens::duration)]
         timeout: Duration,
     },
-    /// Make the topics writable as they are, without asking the source
+    /// Make the topics writable immediately, without contacting the source
     Failover,
 }
 
 #[derive(Debug, Args)]
 struct Source {
-    /// Brokers of the cluster that is copied, one is enough
+    /// Bootstrap servers of the source cluster
     #[arg(long, value_name = "HOST:PORT,..")]
     source: String,
-    /// File with the client configs for that cluster, such as those for TLS and authentication
+    /// Client properties file for the source cluster, for example with TLS and authentication settings
     #[arg(long, value_name = "FILE")]
     source_config: Option<PathBuf>,
-    /// Do not copy the offsets of groups
+    /// Do not copy consumer group offsets
     #[arg(long)]
     no_groups: bool,
-    /// Do not copy the topic _schemas
+    /// Do not copy the _schemas topic
     #[arg(long)]
     no_schemas: bool,
-    /// Copy all ACLs and quotas too
+    /// Also copy ACLs and quotas
     #[arg(long)]
     acls: bool,
 }

@@ -40,7 +40,7 @@ const CLOSE: Duration = Duration::from_secs(5);
 #[command(after_help = "Example: printf 'UA:one\\nDL:two\\n' | strandline produce flights -K : -z zstd\n         \
                   strandline produce logs -H host=web1 /var/log/syslog")]
 pub(super) struct Produce {
-    /// The topic
+    /// Topic to write to
     #[arg(required_unless_present = "kcat_topic")]
     topic: Option<PathBuf>,
     /// kcat's way to name the topic
@@ -54,31 +54,31 @@ pub(super) struct Produce {
     files: Vec<PathBuf>,
     #[command(flatten)]
     connect: Connect,
-    /// Separator between key and value; may have \t, \n and \xHH
+    /// Separator between key and value. Supports \t, \n and \xHH
     #[arg(short = 'K', long, value_name = "SEP", conflicts_with = "key")]
     key_delimiter: Option<String>,
-    /// The key of all records
+    /// Key to use for every record
     #[arg(short = 'k', long)]
     key: Option<String>,
-    /// Separator between records, whose bytes are then sent unchanged [default: the end of a line]
+    /// Separator between records. When set, record bytes are sent unchanged [default: line ending]
     #[arg(short = 'D', long, value_name = "SEP")]
     delimiter: Option<String>,
     /// Send each file as one record, unchanged
     #[arg(short = 'W', long, conflicts_with_all = ["delimiter", "key_delimiter"])]
     whole_file: bool,
-    /// The partition [default: selected by the key]
+    /// Partition to write to [default: determined by the key]
     #[arg(short = 'p', long)]
     partition: Option<i32>,
-    /// Compression of the batches: none, gzip, snappy, lz4, zstd
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
     #[arg(short = 'z', long, value_name = "CODEC")]
     compression: Option<String>,
-    /// A header for each record (may be repeated); null without =VALUE
+    /// Header to add to every record. Omit =VALUE for a null value (may be repeated)
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<String>,
-    /// Acknowledgements that a record needs: 0, 1 or all
+    /// Required acknowledgements: 0, 1 or all
     #[arg(long)]
     acks: Option<String>,
-    /// Send an empty value as null: a tombstone
+    /// Send empty values as null (tombstones)
     #[arg(short = 'Z', long)]
     null: bool,
     #[command(flatten)]

@@ -26,26 +26,26 @@ pub(super) struct Quotas {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List quotas; the options select some of them
+    /// List quotas, optionally filtered by user, client ID or IP address
     List(Entity),
-    /// Set limits; those that are not named stay
+    /// Set the given limits, leaving the others unchanged
     #[command(group = ArgGroup::new("limits").required(true).multiple(true))]
     Set {
         #[command(flatten)]
         entity: Entity,
-        /// Bytes per second that the clients may send to each broker
+        /// Maximum produce throughput, in bytes per second per broker
         #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
         producer_byte_rate: Option<f64>,
-        /// Bytes per second that they may receive from each broker
+        /// Maximum fetch throughput, in bytes per second per broker
         #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
         consumer_byte_rate: Option<f64>,
-        /// The share of a thread's time that their requests may use at each broker
+        /// Maximum request handling time per broker, as a percentage of one thread
         #[arg(long, value_name = "PERCENT", group = "limits")]
         request_percentage: Option<f64>,
-        /// Partitions per second that they may create or delete
+        /// Maximum number of partitions created or deleted per second
         #[arg(long, value_name = "PARTITIONS", group = "limits")]
         controller_mutation_rate: Option<f64>,
-        /// Connections per second that an address may open to each broker
+        /// Maximum number of new connections from an IP address, per second per broker
         #[arg(long, value_name = "CONNECTIONS", group = "limits")]
         connection_creation_rate: Option<f64>,
     },
@@ -53,7 +53,7 @@ enum Action {
     Delete {
         #[command(flatten)]
         entity: Entity,
-        /// Only these limits, such as producer_byte_rate [default: all]
+        /// Limits to remove, such as producer_byte_rate [default: all]
         #[arg(value_name = "LIMIT")]
         limits: Vec<String>,
     },
@@ -62,22 +62,22 @@ enum Action {
 /// What a quota is for.
 #[derive(Debug, Args)]
 struct Entity {
-    /// A user
+    /// User that the quota applies to
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// All users without a quota of their own
+    /// Select the default quota for users
     #[arg(long, conflicts_with = "user")]
     user_defaults: bool,
-    /// A client id
+    /// Client ID that the quota applies to
     #[arg(long, value_name = "ID", alias = "client")]
     client_id: Option<String>,
-    /// All client ids without a quota of their own
+    /// Select the default quota for client IDs
     #[arg(long, conflicts_with = "client_id")]
     client_defaults: bool,
-    /// An address
+    /// IP address that the quota applies to
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["user", "user_defaults", "client_id", "client_defaults"])]
     ip: Option<String>,
-    /// All addresses without a quota of their own
+    /// Select the default quota for IP addresses
     #[arg(long, conflicts_with_all = ["ip", "user", "user_defaults", "client_id", "client_defaults"])]
     ip_defaults: bool,
 }

@@ -27,24 +27,24 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
                   strandline topics reassign flights --verify\n         \
                   strandline topics reassign flights --cancel")]
 pub(super) struct Reassign {
-    /// The topic [default: show all moves in progress]
+    /// Topic to reassign. If omitted, list all reassignments in progress
     name: Option<String>,
-    /// A partition (may be repeated) [default: all of the topic]
+    /// Partition to reassign (may be repeated) [default: all partitions]
     #[arg(long = "partition", value_name = "PARTITION", requires = "name")]
     partitions: Vec<i32>,
-    /// The new replicas, with the preferred leader first; another number than now changes the replication factor
+    /// New replicas, with the preferred leader first. The length of the list sets the replication factor
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',', requires = "name", conflicts_with = "cancel")]
     replicas: Vec<NodeId>,
-    /// Limit the moves to this many bytes per second at each broker, until --verify finds them done
+    /// Limit reassignment traffic to this many bytes per second per broker. Remove the limit afterwards with --verify
     #[arg(long, value_name = "BYTES", requires = "replicas", value_parser = super::connect::throttle::<0>)]
     throttle: Option<u64>,
-    /// Remove the throttle, if no move is in progress
+    /// Remove the throttle if all reassignments have completed
     #[arg(long, requires = "name", conflicts_with_all = ["replicas", "cancel"])]
     verify: bool,
-    /// Cancel the moves in progress
+    /// Cancel the reassignments in progress
     #[arg(long, requires = "name")]
     cancel: bool,
-    /// Return when all moves are done
+    /// Wait for all reassignments to complete
     #[arg(long)]
     wait: bool,
 }

@@ -27,23 +27,24 @@ use strandline_common::datetime;
                   strandline serve --data-dir /var/lib/strandline"
 )]
 pub(super) struct Restore {
-    /// The snapshot: a folder, or a .tar.zst file
+    /// Snapshot directory or .tar.zst archive
     #[arg(value_name = "SNAPSHOT", value_parser = super::local_path())]
     snapshot: PathBuf,
-    /// The new data dir
+    /// Data directory to create
     #[arg(value_name = "DATA_DIR", value_parser = super::local_path())]
     data_dir: PathBuf,
-    /// End each partition before its first record with this timestamp or a later one: a time like 2026-03-01T12:00:00Z,
-    /// or a duration back from now (90s, 15m, 12h, 7d)
+    /// Restore to a point in time by truncating each partition at its first record at or after TIME. Accepts a
+    /// timestamp (2026-03-01T12:00:00Z) or a duration before now (90s, 15m, 12h, 7d)
     #[arg(long, value_name = "TIME")]
     as_of: Option<String>,
-    /// Number of brokers; each gets a folder broker-ID in the data dir
+    /// Number of brokers. Each gets a broker-ID subdirectory in the data directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=100))]
     brokers: NodeId,
-    /// The node ids of the brokers, the voters first [default: 1 for one broker, and from 0 for several]
+    /// Broker node IDs, with the voters first [default: 1 for a single broker, otherwise numbered from 0]
     #[arg(long, value_name = "ID,..", value_delimiter = ',', conflicts_with = "brokers", value_parser = clap::value_parser!(i32).range(0..))]
     node_ids: Vec<NodeId>,
-    /// Set a password: SCRAM-SHA-512=[name=admin,password=...], also SCRAM-SHA-256 and iterations=8192 (may be repeated)
+    /// Set a password: SCRAM-SHA-512=[name=admin,password=...]. Also accepts SCRAM-SHA-256 and iterations=8192 (may be
+    /// repeated)
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
     add_scram: Vec<Secret>,
 }
@@ -122,13 +123,13 @@ fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline verify orders.tar.zst")]
 pub(super) struct Verify {
-    /// The snapshot: a folder, or a .tar.zst file
+    /// Snapshot directory or .tar.zst archive
     #[arg(value_name = "SNAPSHOT", value_parser = super::local_path())]
     snapshot: PathBuf,
-    /// The object store, for a snapshot of an earlier release that has records only there
+    /// Object store URL, for snapshots from earlier releases that refer to remote records
     #[arg(long, value_name = "URL")]
     store: Option<String>,
-    /// An option of the object store, such as aws_endpoint=http://... (may be repeated)
+    /// Object store option, such as aws_endpoint=http://... (may be repeated)
     #[arg(long = "store-option", value_name = "NAME=VALUE")]
     options: Vec<String>,
 }

@@ -29,10 +29,11 @@ use super::topics::each;
 /// An object store on the command line.
 #[derive(Debug, Args)]
 pub(super) struct StoreArgs {
-    /// An option of the object store, such as aws_endpoint=http://... (may be repeated); those in the environment apply too
+    /// Object store option, such as aws_endpoint=http://... (may be repeated). Options are also read from the
+    /// environment
     #[arg(long = "store-option", value_name = "NAME=VALUE")]
     options: Vec<String>,
-    /// The id of the cluster, if the object store has segments of several
+    /// Cluster ID, if the object store holds segments from multiple clusters
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
 }
@@ -112,14 +113,14 @@ fn expired(new: &NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&str, i64>) 
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The topics [default: all in the store]
+    /// Topics to restore [default: all topics in the store]
     names: Vec<String>,
-    /// The object store: object.store.url of the brokers
+    /// Object store URL (the brokers' object.store.url)
     #[arg(long, value_name = "URL")]
     store: String,
     #[command(flatten)]
     args: StoreArgs,
-    /// Number of replicas [default: as before]
+    /// Number of replicas [default: the original replication factor]
     #[arg(long)]
     replication_factor: Option<i16>,
 }

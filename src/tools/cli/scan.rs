@@ -48,56 +48,56 @@ pub(super) const TABLE_ROWS: u64 = 100;
                   strandline scan flights --data-dir /var/lib/kafka --format arrow > flights.arrows"
 )]
 pub(super) struct ScanTopic {
-    /// The topic
+    /// Topic to read
     #[arg(value_name = "TOPIC")]
     topic: String,
     #[command(flatten)]
     connect: Connect,
-    /// Start: earliest, latest, an offset, offsets by partition (0:100,2:50), a time like 2013-01-01T05:15:00Z, or a
-    /// duration back from now (90s, 15m, 12h, 7d)
+    /// Start position: earliest, latest, an offset, per-partition offsets (0:100,2:50), a timestamp
+    /// (2013-01-01T05:15:00Z), or a duration before now (90s, 15m, 12h, 7d)
     #[arg(long, value_name = "WHERE", default_value = "earliest")]
     start: String,
-    /// End, in the same forms; the record there is not included
+    /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
-    /// With a time as the end: search a remote topic to its end for older records, however large it is
+    /// If --end is a time, search the entire rest of a remote topic for out-of-order records
     #[arg(long)]
     read_to_end: bool,
     /// Read only these partitions
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
-    /// Show only these columns: partition, offset, timestamp, key, value, headers, or fields of a JSON value;
-    /// NAME=COLUMN renames one
+    /// Columns to output: partition, offset, timestamp, key, value, headers, or value fields. Use NAME=COLUMN to rename
+    /// a column
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// Format of the key: binary, text, int16, int32, int64, float32, float64, json, schema, or auto, the first of
-    /// schema, json, text and binary that fits [default: auto for a table, otherwise binary]
+    /// How to decode keys: binary, text, int16, int32, int64, float32, float64, json, schema, or auto (tries schema,
+    /// json, text, then binary) [default: auto for table output, otherwise binary]
     #[arg(long, alias = "key", value_name = "KIND")]
     key_format: Option<String>,
-    /// Format of the value: as --key-format. With json and with schema (also called avro or protobuf), each field becomes a
-    /// column; debezium is for changes of a database
+    /// How to decode values: any key format, or debezium for change data capture events. json and schema (aliases:
+    /// avro, protobuf) produce one column per field
     #[arg(long, alias = "value", value_name = "KIND")]
     value_format: Option<String>,
-    /// Make a date or a timestamp of each field of JSON whose texts are all in ISO 8601
+    /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps
     #[arg(long)]
     parse_dates: bool,
-    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    /// Schema registry URL [default: the schema.registry.url client config]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
-    /// What to do with a value in another format: raise, null, or column (null, and a column with the error)
+    /// How to handle values that cannot be decoded: raise, null, or column (use null and add an error column)
     #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
     errors: OnError,
-    /// Isolation level: read_committed, or read_uncommitted, which includes open and aborted transactions
+    /// Transaction isolation level. read_uncommitted includes records from open and aborted transactions
     #[arg(long, alias = "isolation", value_enum, value_name = "LEVEL", default_value = "read_committed")]
     isolation_level: Isolation,
-    /// Largest number of rows [default: all; 100 for a table]
+    /// Maximum number of rows [default: 100 for table output, otherwise unlimited]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    /// Output format: table, json (one object per line), csv, arrow (Arrow IPC stream) or parquet
     #[arg(long, value_parser = format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or a data dir or remote segments in
-    /// an object store, given by its URL
+    /// Read from storage instead of a running cluster: a stopped broker's data directory, or the URL of an object store
+    /// that holds a data directory or tiered segments. Nothing is modified
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]

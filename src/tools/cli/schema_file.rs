@@ -13,13 +13,14 @@ use super::connect::Connect;
 
 #[derive(Debug, Args)]
 pub(super) struct SchemaFile {
-    /// A file with the schema of the values: Avro, Protobuf or JSON Schema. It is registered, and each value must fit it
+    /// Avro, Protobuf or JSON Schema file. The schema is registered, and every value must match it
     #[arg(long, value_name = "FILE")]
     schema: Option<PathBuf>,
-    /// The format of the values; json is checked against a JSON Schema without a registry [default: that of --schema]
+    /// Serialization format for values. json validates against a JSON Schema without using a registry [default: the
+    /// format of --schema]
     #[arg(long, requires = "schema", value_parser = ["json", "json-schema", "avro", "protobuf"], value_name = "FORMAT")]
     value_format: Option<String>,
-    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    /// Schema registry URL [default: the schema.registry.url client config]
     #[arg(long, requires = "schema", value_name = "URL")]
     schema_registry: Option<String>,
 }

@@ -20,34 +20,35 @@ const LAST_WORK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
-    /// Kafka's server.properties. Other keys have Kafka's defaults; without a file a new consumer group starts at once
-    /// (group.initial.rebalance.delay.ms=0)
+    /// Kafka server.properties file. Unset configs use Kafka's defaults. Without a file,
+    /// group.initial.rebalance.delay.ms is 0, so new consumer groups start immediately
     file: Option<PathBuf>,
-    /// A broker config, which overrides the file (may be repeated)
+    /// Broker config that overrides the properties file (may be repeated)
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<Secret>,
-    /// Read KAFKA_* variables and CLUSTER_ID as the image apache/kafka does; they override the file
+    /// Read the KAFKA_* and CLUSTER_ID environment variables, like the apache/kafka image. They override the properties
+    /// file
     #[arg(long, conflicts_with = "listen")]
     from_env: bool,
-    /// Folder of the records (log.dirs), or a URL such as s3://BUCKET/FOLDER [default: strandline-data; with a command, a
-    /// temporary folder]
+    /// Data directory (log.dirs), or an object store URL such as s3://BUCKET/PREFIX [default: strandline-data, or a
+    /// temporary directory when running a command]
     #[arg(long, value_name = "DIR", value_parser = super::data_dir())]
     data_dir: Option<PathBuf>,
-    /// Address to listen on; port 0 picks a free one [default: 127.0.0.1:9092]
+    /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// Address for metrics (/metrics) and health checks (/healthz, /readyz) over HTTP [default: none]
+    /// Serve metrics (/metrics) and health checks (/healthz, /readyz) on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
-    /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline::replica=debug`
-    /// [default: info; with a command, warn]
+    /// Log level: error, warn, info, debug, trace, or a filter such as `info,strandline::replica=debug`. Logs go to
+    /// stderr [default: info, or warn when running a command]
     #[arg(long, value_name = "LEVEL", env = "STRANDLINE_LOG")]
     log_level: Option<String>,
     /// Read the settings and further commands from stdin: for a parent that runs a cluster of processes
     #[arg(long, hide = true, conflicts_with_all = ["file", "overrides", "data_dir", "listen", "http"])]
     for_parent: bool,
-    /// A command to run once the broker answers, with KAFKA_BOOTSTRAP_SERVERS and, if there is a registry,
-    /// SCHEMA_REGISTRY_URL. The broker stops after it, and the exit code is the command's
+    /// Command to run once the broker is ready, with KAFKA_BOOTSTRAP_SERVERS (and SCHEMA_REGISTRY_URL, if enabled) in
+    /// its environment. When the command finishes, the broker stops and exits with the command's status
     #[arg(last = true, conflicts_with = "for_parent")]
     command: Vec<OsString>,
 }

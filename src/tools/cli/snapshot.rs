@@ -19,15 +19,15 @@ use super::output::counted;
                   strandline snapshot /backup/monday -b kafka:9092"
 )]
 pub(super) struct Snapshot {
-    /// A new folder, or a file whose name ends in .tar.zst; an older snapshot there is replaced
+    /// Directory or .tar.zst archive to create. An existing snapshot at this path is replaced
     #[arg(value_name = "PATH", value_parser = super::local_path())]
     path: PathBuf,
     #[command(flatten)]
     connect: Connect,
-    /// Only these topics [default: all but internal ones]
+    /// Topics to include [default: all except internal topics]
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     topics: Option<Vec<String>>,
-    /// Replace these fields of JSON values by pseudonyms; key is the key of the record
+    /// JSON fields to replace with pseudonyms. Use "key" to mask the record key
     #[arg(long, value_name = "FIELD,..", value_delimiter = ',')]
     mask: Option<Vec<String>>,
 }

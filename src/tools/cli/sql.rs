@@ -49,49 +49,51 @@ pub struct Query {
                   strandline sql 'SELECT count(*) FROM orders' --start 5m --watch"
 )]
 pub(super) struct Sql {
-    /// SQL in DuckDB's dialect. Each table is a topic, and latest.TOPIC has the last record of each key
+    /// Query in DuckDB's SQL dialect. Table names refer to topics, and latest.TOPIC contains the latest record for each
+    /// key
     #[arg(value_name = "QUERY")]
     query: String,
     #[command(flatten)]
     connect: Connect,
-    /// Start of each topic: earliest, an offset, a time like 2013-01-01T05:15:00Z, or a duration back from now (15m, 7d)
+    /// Start position in each topic: earliest, an offset, a timestamp (2013-01-01T05:15:00Z), or a duration before now
+    /// (15m, 7d)
     #[arg(long, value_name = "WHERE", default_value = "earliest")]
     start: String,
-    /// End, in the same forms; the record there is not included
+    /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
     /// Read only these partitions of each topic
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
-    /// Format of the keys, as in scan
+    /// How to decode keys: auto, binary, text, int16, int32, int64, float32, float64, json or schema
     #[arg(long, value_name = "KIND", default_value = "auto")]
     key_format: String,
-    /// Format of the values, as in scan
+    /// How to decode values: any key format, or debezium for change data capture events
     #[arg(long, value_name = "KIND", default_value = "auto")]
     value_format: String,
-    /// Make a date or a timestamp of each field of JSON whose texts are all in ISO 8601
+    /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps
     #[arg(long)]
     parse_dates: bool,
-    /// What to do with a value in another format: raise, null, or column (null, and a column with the error)
+    /// How to handle values that cannot be decoded: raise, null, or column (use null and add an error column)
     #[arg(long, value_parser = OnError::parse, value_name = "WHAT", default_value = "raise")]
     errors: OnError,
-    /// The text for $NAME in the query (may be repeated)
+    /// String to bind to $NAME in the query (may be repeated)
     #[arg(long, value_parser = param, value_name = "NAME=VALUE")]
     param: Vec<(String, String)>,
-    /// URL of the schema registry [default: schema.registry.url of the client configs]
+    /// Schema registry URL [default: the schema.registry.url client config]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
-    /// Show the result again whenever it changes, until Ctrl-C. This writes nothing to the cluster
+    /// Refresh the result whenever it changes, until interrupted. Nothing is written to the cluster
     #[arg(long, conflicts_with_all = ["end", "data_dir"])]
     watch: bool,
-    /// Largest number of rows [default: all; 100 for a table]
+    /// Maximum number of rows [default: 100 for table output, otherwise unlimited]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Output format: table, json (one object per line), csv, arrow (a stream in Arrow's IPC format), or parquet
+    /// Output format: table, json (one object per line), csv, arrow (Arrow IPC stream) or parquet
     #[arg(long, value_parser = scan::format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or a data dir or remote segments in
-    /// an object store, given by its URL
+    /// Read from storage instead of a running cluster: a stopped broker's data directory, or the URL of an object store
+    /// that holds a data directory or tiered segments. Nothing is modified
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -36,40 +36,41 @@ pub(super) struct Tokens {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Create a token and print it; its id is the user of a login by SCRAM, and its HMAC the password
+    /// Create and print a token. Clients authenticate over SCRAM with its ID as the username and its HMAC as the
+    /// password
     Create {
-        /// A principal that may renew and expire it besides its owner, such as User:scheduler (may be repeated)
+        /// Additional principal allowed to renew and expire the token, such as User:scheduler (may be repeated)
         #[arg(long = "renewer", value_name = "PRINCIPAL")]
         renewers: Vec<Principal>,
-        /// The principal that it acts for, instead of your own
+        /// Principal that the token authenticates as [default: the current user]
         #[arg(long, value_name = "PRINCIPAL")]
         owner: Option<Principal>,
-        /// How long it can be renewed, such as 12h or 7d [default: as long as the brokers allow]
+        /// Maximum lifetime including renewals, such as 12h or 7d [default: the broker's maximum]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         max_lifetime: Option<Duration>,
     },
-    /// List your tokens, those that you may renew, and those that you may describe
+    /// List the tokens that you own or have permission to renew or describe
     List {
-        /// Only those that this principal owns or may renew (may be repeated)
+        /// Show only tokens that this principal owns or can renew (may be repeated)
         #[arg(long = "owner", value_name = "PRINCIPAL")]
         owners: Vec<Principal>,
-        /// Show the HMACs too: anyone who knows one can log in with it
+        /// Include HMACs in the output. Treat them as passwords
         #[arg(long)]
         hmac: bool,
     },
-    /// Renew a token, and print when it expires
+    /// Renew a token and print its new expiry time
     Renew {
-        /// The token's id
+        /// Token ID
         id: String,
-        /// How long it is valid from now on, such as 12h [default: as long as the brokers allow]
+        /// Time from now until the token expires, such as 12h [default: the broker's maximum]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         period: Option<Duration>,
     },
-    /// Delete a token, or let it expire later
+    /// Expire a token immediately or after a delay
     Expire {
-        /// The token's id
+        /// Token ID
         id: String,
-        /// When it expires, such as 15m [default: it is deleted at once]
+        /// Time from now until the token expires, such as 15m [default: immediately]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         after: Option<Duration>,
     },

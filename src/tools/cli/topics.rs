@@ -42,21 +42,21 @@ pub(super) struct Topics {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the topics
+    /// List topics
     List {
         /// Include Kafka's internal topics
         #[arg(long)]
         internal: bool,
-        /// Also show the number of records, the size, and the formats of keys and values
+        /// Also show each topic's record count, size, and key and value formats
         #[arg(short = 'l', long)]
         long: bool,
-        /// URL of the schema registry, for those formats [default: schema.registry.url of the client configs]
+        /// Schema registry URL, for detecting formats [default: the schema.registry.url client config]
         #[arg(long, value_name = "URL", requires = "long")]
         schema_registry: Option<String>,
     },
     /// Create a topic
     Create {
-        /// Its name
+        /// Topic name
         name: String,
         /// Number of partitions [default: the broker's num.partitions]
         #[arg(long)]
@@ -64,59 +64,59 @@ enum Action {
         /// Number of replicas [default: the broker's default.replication.factor]
         #[arg(long)]
         replication_factor: Option<i16>,
-        /// A topic config (may be repeated)
+        /// Topic config to set (may be repeated)
         #[arg(long = "config", value_name = "KEY=VALUE")]
         configs: Vec<String>,
-        /// Leave an existing topic as it is, without an error
+        /// Do nothing if the topic already exists
         #[arg(long)]
         if_not_exists: bool,
     },
-    /// Show partitions, leaders, replicas, and the configs that are set for the topic
+    /// Show a topic's partitions, leaders, replicas and config overrides
     Describe {
-        /// The topics [default: all]
+        /// Topics to describe [default: all]
         names: Vec<String>,
     },
-    /// Add partitions, set configs, or delete them
+    /// Add partitions or change topic configs
     Alter {
-        /// The topic
+        /// Topic name
         name: String,
         /// New total number of partitions
         #[arg(long)]
         partitions: Option<i32>,
-        /// A config to set (may be repeated)
+        /// Topic config to set (may be repeated)
         #[arg(long = "config", value_name = "KEY=VALUE")]
         configs: Vec<String>,
-        /// A config to reset to its default (may be repeated)
+        /// Topic config to reset to its default (may be repeated)
         #[arg(long = "delete-config", value_name = "KEY")]
         deleted: Vec<String>,
     },
-    /// Move replicas to other brokers, cancel moves, or show moves in progress
+    /// Start, cancel or list partition reassignments
     Reassign(super::reassign::Reassign),
-    /// Create topics again from their remote segments in an object store
+    /// Recreate topics from their tiered segments in an object store
     Restore(super::restore_topics::Restore),
-    /// Delete topics with all their records
+    /// Delete topics and all their records
     Delete {
-        /// The topics
+        /// Topics to delete
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Show offsets: the start or end of partitions, or the first record at or after a time
+    /// Show each partition's start offset, end offset, or offset at a given time
     Offsets {
-        /// The topic
+        /// Topic name
         name: String,
-        /// latest, earliest, max (the record with the largest timestamp), milliseconds, or 2013-01-01T05:15:00Z; for
-        /// topics with remote segments in an object store also earliest-local, latest-tiered and earliest-pending-upload
+        /// Offset to look up: latest, earliest, max (highest timestamp), epoch milliseconds, or a timestamp
+        /// (2013-01-01T05:15:00Z). Tiered topics also support earliest-local, latest-tiered and earliest-pending-upload
         #[arg(long, default_value = "latest", allow_hyphen_values = true)]
         time: String,
     },
-    /// Delete the first records of a partition
+    /// Delete a partition's records before a given offset
     DeleteRecords {
-        /// The topic
+        /// Topic name
         name: String,
-        /// The partition
+        /// Partition number
         #[arg(long)]
         partition: i32,
-        /// The first offset to keep; -1 deletes all records
+        /// First offset to keep, or -1 to delete all records
         #[arg(long, value_name = "OFFSET", allow_hyphen_values = true)]
         before: Offset,
     },

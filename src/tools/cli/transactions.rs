@@ -26,29 +26,29 @@ pub(super) struct Transactions {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the transactional ids
+    /// List transactional IDs
     List {
-        /// Only those in this state: Ongoing, Empty, CompleteCommit, .. (may be repeated)
+        /// Filter by state, such as Ongoing, Empty or CompleteCommit (may be repeated)
         #[arg(long = "state", value_name = "STATE")]
         states: Vec<String>,
     },
-    /// Show the last transaction of transactional ids, with its partitions
+    /// Show the most recent transaction for each transactional ID, including its partitions
     Describe {
-        /// The transactional ids
+        /// Transactional IDs to describe
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Abort the open transaction of a transactional id; its producer can write no more
+    /// Abort an open transaction and fence its producer
     Abort {
-        /// The transactional id
+        /// Transactional ID
         id: String,
     },
-    /// List transactions that block consumers because no coordinator will end them
+    /// List hanging transactions, which block consumers and are unknown to any coordinator
     FindHanging {
-        /// Only in this topic (may be repeated)
+        /// Search only this topic (may be repeated)
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
-        /// Abort them
+        /// Abort the hanging transactions
         #[arg(long)]
         abort: bool,
     },

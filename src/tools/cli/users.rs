@@ -32,28 +32,28 @@ pub(super) struct Users {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List users and the mechanisms by which they can log in
+    /// List users and their SCRAM mechanisms
     List {
-        /// Only these users
+        /// Users to list [default: all]
         users: Vec<String>,
     },
-    /// Create a user, or change its password; open connections stay open
+    /// Create a user or change a password. Existing connections stay open
     Set {
-        /// The name of the user
+        /// Username
         user: String,
-        /// The password [default: read from stdin, which other users of this machine cannot see]
+        /// Password. Omit this option to read it from stdin, which keeps it out of the process list
         #[arg(long)]
         password: Option<Secret>,
         /// SCRAM-SHA-256 or SCRAM-SHA-512 (may be repeated) [default: both]
         #[arg(long = "mechanism", value_name = "MECHANISM", value_parser = mechanism)]
         mechanisms: Vec<Mechanism>,
-        /// How often the password is hashed, from 4096 to 16384 [default: 4096]
+        /// Number of hash iterations, from 4096 to 16384 [default: 4096]
         #[arg(long, value_name = "NUMBER")]
         iterations: Option<NonZeroU32>,
     },
-    /// Delete users; open connections stay open
+    /// Delete users. Existing connections stay open
     Delete {
-        /// Their names
+        /// Users to delete
         #[arg(required = true)]
         users: Vec<String>,
     },

@@ -19,13 +19,14 @@ use super::output::Output;
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster add-voter --config server-2.properties -b 10.0.0.1:9092")]
 pub(super) struct AddVoter {
-    /// The controller's server.properties; its data dir, which has the directory id, must be on this machine
+    /// The controller's server.properties file. Its data directory must be on this machine, so that the directory ID
+    /// can be read
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A config of the controller, which overrides the file (may be repeated)
+    /// Controller config that overrides the properties file (may be repeated)
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<Secret>,
-    /// Only print the plan
+    /// Print the plan without applying it
     #[arg(long)]
     dry_run: bool,
 }
@@ -33,13 +34,13 @@ pub(super) struct AddVoter {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster remove-voter -i 2 -d Q8avnqiVQViocJEVS5OKxg -b 10.0.0.1:9092")]
 pub(super) struct RemoveVoter {
-    /// The voter's node id
+    /// Node ID of the voter
     #[arg(short = 'i', long, value_name = "ID")]
     controller_id: NodeId,
-    /// The id of its metadata directory, from `cluster status` [default: that of the voter]
+    /// Metadata directory ID, as shown by `cluster status` [default: the voter's current directory ID]
     #[arg(short = 'd', long, value_name = "ID")]
     controller_directory_id: Option<Uuid>,
-    /// Only print the plan
+    /// Print the plan without applying it
     #[arg(long)]
     dry_run: bool,
 }
