@@ -1,5 +1,7 @@
-"""A group by its id: its members, its committed offsets, its lag, and the jobs of a queue.
+"""Inspect a group's members, committed offsets, lag and queued jobs.
 
+Examples
+--------
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
 ...     with cluster.producer() as producer:
@@ -40,10 +42,20 @@ class _Offsets(NamedTuple):
 
 @disjoint_base
 class Lag(_Offsets):
-    """A group's progress in a partition: the next offset to read, and the offset after the last record."""
+    """A group's progress in one partition.
+
+    Parameters
+    ----------
+    committed : int
+        Next offset that the group will read.
+    end : int
+        Offset that follows the last record.
+    records : int, optional
+        Number of records left to read. Defaults to the difference between the offsets.
+    """
 
     records: int
-    """The number of records between the two, counted as by `Admin.count_records`."""
+    """The number of records left to read, as counted by `Admin.count_records`."""
 
     def __new__(cls, committed: int, end: int, records: int | None = None) -> Lag:
         """Create it; by default each offset counts as a record."""
@@ -53,7 +65,11 @@ class Lag(_Offsets):
 
 
 class Group:
-    """A group by its id; each call sends a new request. Created by `Cluster.group` and `Client.group`."""
+    """A handle for inspecting a consumer group or share group.
+
+    Get one from `Cluster.group` or `Client.group`. Results are not cached, so each call queries the
+    cluster.
+    """
 
     __slots__ = ("_admin", "_group_id")
 
@@ -64,19 +80,34 @@ class Group:
 
     @property
     def group_id(self) -> str:
-        """Its id."""
+        """The group ID."""
         return self._group_id
 
     def describe(self) -> GroupDescription:
-        """Return its state and its members."""
+        """Return the group's state, members and partition assignments."""
         [described] = self._admin.describe_groups([self._group_id])
         return described
 
     def lag(self) -> dict[TopicPartition, Lag]:
-        """Return its lag for each partition with a committed offset that still exists.
+        """Return the group's lag in each existing partition that has a committed offset.
 
-        For the group of a queue, `committed` is the first offset that is not done, and `records` counts the jobs that
-        are not done.
+        Returns
+        -------
+        dict of TopicPartition to Lag
+            The `committed` offset, `end` offset and number of unread `records` in each partition. For a
+            queue, `committed` is the first unfinished offset, and `records` counts the unfinished jobs.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("orders", "tea")
+        ...         _ = producer.send("orders", "jam")
+        ...     cluster.admin().alter_offsets("billing", {("orders", 0): 1})
+        ...     lag = cluster.group("billing").lag()["orders", 0]
+        >>> lag.committed, lag.end, lag.records
+        (1, 2, 1)
         """
         try:
             committed = self._admin.committed_offsets(self._group_id)
@@ -94,12 +125,17 @@ class Group:
         return {name: Lag(*ranges[name], records[name]) for name in there}
 
     def jobs(self) -> dict[TopicPartition, JobCounts]:
-        """Return the waiting, locked and given-up jobs of a queue's group, by partition.
+        """Count a queue's waiting, locked and failed jobs.
+
+        Returns
+        -------
+        dict of TopicPartition to JobCounts
+            The job counts for each partition.
 
         Raises
         ------
         GroupIdNotFoundError
-            If it is no share group.
+            If the group is not a share group.
 
         Examples
         --------
@@ -116,7 +152,21 @@ class Group:
         return self._admin.count_jobs(self._group_id)
 
     def redrive(self, dead_letter: TopicName) -> Redriven:
-        """Send its letters in the topic `dead_letter` back to where they came from: see `Admin.redrive`."""
+        """Resend the group's dead-letter records to their original partitions.
+
+        Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
+        also remain in the dead-letter topic. Every group that reads the original topic receives them again.
+
+        Parameters
+        ----------
+        dead_letter : str or Topic
+            Dead-letter topic to read from.
+
+        Returns
+        -------
+        Redriven
+            The number of records sent and skipped.
+        """
         return self._admin.redrive(self._group_id, dead_letter)
 
     def _lag_of(self, jobs: dict[TopicPartition, JobCounts]) -> dict[TopicPartition, Lag]:

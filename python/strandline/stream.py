@@ -1,5 +1,7 @@
-"""A followed topic: the result of `Topic.stream`.
+"""Continuous Arrow reads from a topic, returned by `Topic.stream`.
 
+Examples
+--------
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster, cluster.producer() as producer:
 ...     topic = cluster.create_topic("numbers")
@@ -40,13 +42,14 @@ __all__ = ["Stream", "merge"]
 
 
 class Stream:
-    """The records of a topic as they arrive, in batches: an iterator of `pyarrow.RecordBatch` that waits for more.
+    """An unbounded iterator of `pyarrow.RecordBatch`, returned by `Topic.stream`.
 
-    Iteration waits without limit. Ctrl-C ends the wait, and the records that were already collected are in the next
-    batch. Iteration ends after `close` was called, also from another thread; if the stream's cluster or client is
-    closed, it raises `ClosedError`. Only one thread at a time may read a stream. At the end of a ``with`` block the
-    stream leaves its group, without committing the offsets of the last batch: if you have processed it, call `commit`
-    first.
+    Iteration waits indefinitely for new records, and stops when any thread calls `close`. Closing the
+    cluster or client instead raises `ClosedError`. Ctrl-C interrupts the wait without losing buffered
+    records. Only one thread can read a stream at a time.
+
+    Leaving a `with` block closes the stream without committing its last batch. Call `commit` first if
+    you have processed that batch.
     """
 
     __slots__ = ("_callbacks", "_native", "_pyarrow")
@@ -60,30 +63,35 @@ class Stream:
 
     @property
     def topic(self) -> str:
-        """The topic's name."""
+        """The topic name."""
         return self._native.topic
 
     @property
     def group_id(self) -> str | None:
-        """The id of its consumer group."""
+        """The consumer group ID, or `None` if the stream has no group."""
         return self._native.group_id
 
     @property
     def columns(self) -> list[str]:
-        """The names of its columns."""
+        """The column names."""
         return [name for name, _ in self._native.columns]
 
     @property
     def schema(self) -> pyarrow.Schema:
-        """The schema of its last batch. The first JSON values of an empty topic change it, as may a later schema."""
+        """The schema of the most recent batch.
+
+        It can change when an empty topic receives its first JSON values, or when a new schema version
+        appears.
+        """
         schema: pyarrow.Schema = self._pyarrow.schema(self)
         return schema
 
     @property
     def positions(self) -> dict[int, int]:
-        """The offset after the returned rows of each partition: a `start` for later, also after a trip through JSON.
+        """The next offset to read in each partition.
 
-        A member of a group has only the partitions of which it has returned rows.
+        Pass this as the `start` of a later stream to resume from here. It can be saved as JSON. In a
+        consumer group, it covers only the partitions from which the stream has returned rows.
         """
         return self._native.positions
 
@@ -92,39 +100,39 @@ class Stream:
         return self._native.schema()
 
     def assignment(self) -> list[TopicPartition]:
-        """Return the assigned partitions; an empty list while another thread reads the stream."""
+        """Return the assigned partitions, or an empty list if another thread is reading the stream."""
         return self._native.assignment() or []
 
     def poll(self, timeout: Duration | None = 1.0) -> pyarrow.RecordBatch | None:
-        """Return the next batch of records, or after `timeout` the records that have arrived.
+        """Return the next batch, or a partial batch if the timeout expires first.
 
         Parameters
         ----------
         timeout : float, str, timedelta or None, default 1.0
-            In seconds; `None` waits without limit.
+            Maximum time to wait, in seconds. `None` waits indefinitely.
 
         Returns
         -------
         pyarrow.RecordBatch or None
-            `None` if no record arrived.
+            The batch, or `None` if no records arrived.
         """
         found = _next([self], None if timeout is None else convert.seconds("timeout", timeout))
         return None if found is None else found[1]
 
     def latest_offsets(self) -> dict[int, int]:
-        """Return the offset after the last record that can be read, for each partition of the topic."""
+        """Return the offset that follows the last readable record in each partition."""
         return self._native.end_offsets()
 
     end_offsets = latest_offsets
-    """Another name for `latest_offsets`."""
+    """Alias for `latest_offsets`."""
 
     def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
-        """Continue at these offsets, as after an aborted transaction.
+        """Seek to the given offsets, for example to reprocess records after an aborted transaction.
 
         Parameters
         ----------
         offsets : dict of int to int
-            By partition, like `positions`. Other partitions stay where they are.
+            Next offset to read, keyed by partition. Other partitions keep their positions.
 
         Raises
         ------
@@ -134,12 +142,12 @@ class Stream:
         self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
 
     def pause(self, partitions: Numbers | None = None) -> None:
-        """Return no rows of these partitions until they are resumed.
+        """Stop returning rows from the given partitions until they are resumed.
 
         Parameters
         ----------
         partitions : int or list of int, optional
-            By default all that are assigned.
+            Partitions to pause. Defaults to all assigned partitions.
         """
         self._native.set_paused(
             [it.partition for it in self.assignment()]
@@ -149,12 +157,12 @@ class Stream:
         )
 
     def resume(self, partitions: Numbers | None = None) -> None:
-        """Return rows of these partitions again.
+        """Resume reading from paused partitions.
 
         Parameters
         ----------
         partitions : int or list of int, optional
-            By default all that are paused.
+            Partitions to resume. Defaults to all paused partitions.
         """
         self._native.set_paused(
             self.paused() if partitions is None else convert.numbers("partitions", partitions), False
@@ -165,17 +173,20 @@ class Stream:
         return sorted(self._native.paused())
 
     def commit(self) -> None:
-        """Commit the offsets of all returned records for the group.
+        """Commit the offsets of all records returned so far.
 
         Raises
         ------
         InvalidRequestError
-            If the stream has no group.
+            If the stream has no `group_id`.
         """
         self._native.commit()
 
     def close(self) -> None:
-        """Call `on_revoke`, leave the group and close all connections; a second call does nothing."""
+        """Call `on_revoke`, leave the group and close all connections.
+
+        Calling this method again has no effect.
+        """
         self._native.close()
 
     def __iter__(self) -> Iterator[pyarrow.RecordBatch]:
@@ -214,14 +225,19 @@ class Stream:
 
 
 def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
-    """Follow several topics in one thread: yield each batch with its stream, until all streams are closed.
+    """Read multiple streams from one thread until all of them are closed.
 
-    The streams take turns, so a busy topic does not hold up the others.
+    The streams are read in turn, so a busy topic cannot starve the others.
 
     Parameters
     ----------
     *streams : Stream
-        The streams, which may have different columns.
+        Streams to read. They can have different columns.
+
+    Yields
+    ------
+    tuple of (Stream, pyarrow.RecordBatch)
+        The source stream and its next batch.
 
     Examples
     --------

@@ -1,5 +1,7 @@
-"""Queues: each message of a topic goes to one of the workers, which says what became of it.
+"""Work queues, which deliver each message to one worker and track it until it is acknowledged.
 
+Examples
+--------
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
 ...     with cluster.producer() as producer:
@@ -40,7 +42,19 @@ _CLOSING = 30.0
 
 
 class Counts(NamedTuple):
-    """How many jobs were decided. The broker has not taken the ``late`` decisions, so those jobs may come again."""
+    """The number of jobs that a queue has acknowledged, by outcome.
+
+    Attributes
+    ----------
+    accepted : int
+        Jobs marked as successfully processed.
+    released : int
+        Jobs returned for redelivery.
+    rejected : int
+        Jobs marked as permanently failed.
+    late : int
+        Acknowledgements that came too late for the broker to apply. These jobs may be redelivered.
+    """
 
     accepted: int
     released: int
@@ -60,21 +74,21 @@ class _Base:
 
     @property
     def topics(self) -> list[str]:
-        """The names of its topics."""
+        """The names of the subscribed topics."""
         return self._native.names[0]
 
     @property
     def group_id(self) -> str:
-        """The id of its share group."""
+        """The share group ID."""
         return self._native.names[1]
 
     @property
     def counts(self) -> Counts:
-        """How many jobs this queue has decided so far."""
+        """The number of jobs that this queue has accepted, released, rejected or acknowledged too late."""
         return Counts(*self._native.counts)
 
     def stop(self) -> None:
-        """End loops over the queue, and `process`, after the jobs in work. Any thread may call it."""
+        """Stop iteration and `process` once in-flight jobs finish. Safe to call from any thread."""
         self._native.stop()
         if self._runner is not None:
             self._runner.control.stop()
@@ -105,17 +119,21 @@ class _Base:
 
 
 class Queue(_Base):
-    """A member of a share group, which gets messages one by one; created by `Cluster.queue` and `Client.queue`.
+    """A work queue backed by a Kafka share group.
 
-    The group's members share all partitions: each message is locked for one of them until it is accepted, released or
-    rejected, and a slow message holds up no other. Use `process`, or a loop with `acknowledgement="explicit"` whose
-    body is in `with job:`. If the body raises, the job is released, and a member gets it again. Each thread may have
-    its own loop. Ctrl-C ends the wait for a job.
+    Create one with `Cluster.queue` or `Client.queue`. Share groups require Strandline or Apache Kafka
+    4.2 or later.
 
-    Without that argument, a loop also accepts a job at its next turn and at `break` or `return`, even if the work on it
-    is not done. If such a loop ends for another or an unknown reason, its last job is released.
+    All group members read from all partitions. Each message is locked for one member until it is
+    accepted, released or rejected, so a slow job does not block the others.
 
-    The cluster must support share groups: this one does, and Apache Kafka from 4.2 on.
+    To handle jobs, call `process`, or create the queue with `acknowledgement="explicit"` and wrap the
+    loop body in `with job:`. If the body raises an exception, the job is released for redelivery.
+    Multiple threads can iterate over the same queue, and Ctrl-C interrupts the wait for a job.
+
+    With the default implicit acknowledgement, the next iteration, `break` and `return` all accept the
+    current job, even if your code has not finished processing it. If the loop exits in any other way,
+    the job is released.
     """
 
     __slots__ = ()
@@ -125,17 +143,20 @@ class Queue(_Base):
         return self._native.jobs()
 
     def next(self, timeout: Duration | None = None) -> Job | None:
-        """Wait for the next job, which you accept, release or reject. If you drop it without that, it is released.
+        """Wait for the next job.
+
+        You must accept, release or reject the job. If you discard it without doing so, it is released.
 
         Parameters
         ----------
-        timeout : float, optional
-            In seconds; by default it waits as long as a loop would.
+        timeout : float, str or timedelta, optional
+            Maximum time to wait, in seconds. Defaults to the queue's `idle_timeout`, or no limit if that is
+            not set.
 
         Returns
         -------
         Job or None
-            `None` if there is none in time, or if the queue was stopped or closed.
+            The job, or `None` if the timeout expired or the queue was stopped or closed.
         """
         return self._native.next(timeout)
 
@@ -149,35 +170,39 @@ class Queue(_Base):
         dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> Worked:
-        """Call `handler` with each job, in several threads, until Ctrl-C or `stop`. Then the queue is closed.
+        """Process jobs in a thread pool until stopped, then close the queue.
 
-        A job is accepted when the handler returns, unless the handler has decided about it. If it raises, the job is
-        tried again later. After the last try the job is rejected, or sent to the topic `dead_letter`.
+        A job is accepted when `handler` returns, unless the handler has already acknowledged it. If the
+        handler raises an exception, the job is retried. After the last retry, it is sent to `dead_letter`,
+        or rejected if there is no dead-letter topic.
 
-        Ctrl-C, SIGTERM, `stop` and `close` let the jobs in work end, and hand the others back, which uses up none of
-        their deliveries. A second Ctrl-C does not wait for the jobs in work, and hands them back as well.
+        On Ctrl-C, SIGTERM, `stop` or `close`, in-flight jobs finish, and the rest are returned to the group
+        without increasing their delivery count. A second Ctrl-C returns the in-flight jobs too, without
+        waiting.
 
         Parameters
         ----------
-        handler : function
-            It gets the job. An `async def` is refused with a `TypeError`: use `AsyncQueue.process`.
+        handler : callable
+            Function to call with each `Job`. Passing an `async` function raises `TypeError`; use
+            `AsyncQueue.process` instead.
         workers : int, default 1
-            The number of threads.
+            Number of worker threads.
         retries : int, default 5
-            How often a failed job is tried again.
-        backoff : float, default 1.0
-            The seconds before the second try. This doubles with each further one, up to a minute.
-        dead_letter : str, optional
-            A topic for the jobs that failed to the end, were rejected, or have come with their last delivery. The
-            headers `__dlq.errors.*` say where they came from, and why.
-        progress : bool or function, default False
-            `True` shows tqdm's bar. A function is called after each job, with the numbers of jobs that are done
-            and that were given up. A job that its handler rejects is given up, and one that it releases is neither.
+            Maximum number of retries for a failed job.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for jobs that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each job's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each job.
 
         Returns
         -------
         Worked
-            The same two numbers, as `done` and `failed`.
+            The number of jobs that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released jobs are not counted.
 
         Examples
         --------
@@ -201,12 +226,13 @@ class Queue(_Base):
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     run = process
-    """Another name for `process`."""
+    """Alias for `process`."""
 
     def close(self) -> None:
-        """Report the finished jobs, hand the others back, and leave the group; a second call does nothing.
+        """Send pending acknowledgements, return unfinished jobs and leave the group.
 
-        During `process` it first waits up to 30 seconds for the jobs in work.
+        During `process`, this first waits up to 30 seconds for in-flight jobs. Calling this method again
+        has no effect.
         """
         if (runner := self._runner) is not None and runner.has_begun:
             runner.control.stop()
@@ -231,9 +257,10 @@ class Queue(_Base):
 
 
 class AsyncQueue(_Base):
-    """A `Queue` for asyncio: `async for` iterates, and the other methods are awaited.
+    """The asyncio version of `Queue`.
 
-    Created by `Cluster.async_queue` and `Client.async_queue`. Cancelling a wait for a job loses none.
+    Create one with `Cluster.async_queue` or `Client.async_queue`, and iterate with `async for`.
+    Cancelling a task that is waiting for a job never loses the job.
 
     Examples
     --------
@@ -256,7 +283,21 @@ class AsyncQueue(_Base):
         return self._native.jobs_later()
 
     async def next(self, timeout: Duration | None = None) -> Job | None:
-        """Wait for the next job: see `Queue.next`."""
+        """Wait for the next job.
+
+        You must accept, release or reject the job. If you discard it without doing so, it is released.
+
+        Parameters
+        ----------
+        timeout : float, str or timedelta, optional
+            Maximum time to wait, in seconds. Defaults to the queue's `idle_timeout`, or no limit if that is
+            not set.
+
+        Returns
+        -------
+        Job or None
+            The job, or `None` if the timeout expired or the queue was stopped or closed.
+        """
         return await self._native.next_later(timeout)
 
     async def process(
@@ -269,24 +310,34 @@ class AsyncQueue(_Base):
         dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> Worked:
-        """Await `handler` with each job, several at once, until `stop`. Then the queue is closed.
+        """Process jobs concurrently until stopped, then close the queue.
 
-        If the task that runs this is cancelled, for example by Ctrl-C, the handlers are cancelled too, and their jobs
-        are handed back. SIGTERM, `stop` and `close` let the jobs in work end.
+        On SIGTERM, `stop` or `close`, in-flight jobs finish first. Cancelling the calling task, for example
+        with Ctrl-C, cancels the running handlers and returns their jobs to the group.
 
         Parameters
         ----------
-        handler : async function
-            It gets the job. A plain function is called in the event loop.
+        handler : callable
+            Coroutine function to await with each `Job`. A regular function also works, but blocks the event
+            loop.
         workers : int, default 1
-            How many jobs are in work at once.
-        retries, backoff, dead_letter, progress
-            As in `Queue.process`.
+            Maximum number of jobs to process concurrently.
+        retries : int, default 5
+            Maximum number of retries for a failed job.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for jobs that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each job's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each job.
 
         Returns
         -------
         Worked
-            As in `Queue.process`.
+            The number of jobs that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released jobs are not counted.
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=True)
@@ -295,10 +346,14 @@ class AsyncQueue(_Base):
         )
 
     run = process
-    """Another name for `process`."""
+    """Alias for `process`."""
 
     async def close(self) -> None:
-        """Report the finished jobs, hand the others back, and leave the group: see `Queue.close`."""
+        """Send pending acknowledgements, return unfinished jobs and leave the group.
+
+        During `process`, this first waits up to 30 seconds for in-flight jobs. Calling this method again
+        has no effect.
+        """
         if (runner := self._runner) is not None and runner.has_begun:
             runner.control.stop()
             if runner.control.is_inside and not runner.ended.is_set():

@@ -1,5 +1,11 @@
-"""A topic as a table: what `Topic.scan` returns.
+"""Lazy Arrow tables over topics, returned by `Topic.scan`.
 
+Reads are zero-copy where the Arrow layout allows: for an embedded cluster, keys and values point
+into the memory-mapped log files. A table stays valid even after its log, topic or cluster is
+deleted.
+
+Examples
+--------
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
 ...     with cluster.producer() as producer:
@@ -8,9 +14,6 @@
 ...     scan = cluster.topic("numbers").scan(columns=["offset", "value"], value_format="text")
 ...     scan.to_pyarrow().to_pydict()
 {'offset': [0, 1, 2], 'value': ['0', '1', '2']}
-
-Nothing is copied if the layout allows it: the bytes of a cluster in this process are views into its mapped log files. A
-table stays valid even if its log, topic or cluster is deleted.
 """
 
 from __future__ import annotations
@@ -51,21 +54,32 @@ _SPLIT_OFFSETS = 1_000_000
 
 @dataclass(frozen=True)
 class Committed:
-    """The committed offsets of a group, as the `start` or `end` of a scan; created by `committed`."""
+    """A scan position that refers to a group's committed offsets, returned by `committed`.
+
+    Attributes
+    ----------
+    group_id : str
+        Consumer group ID.
+    """
 
     group_id: str
 
 
 def committed(group_id: str) -> Committed:
-    """Use the committed offsets of a group in `Topic.scan`, as the start of the records that the group has not read.
+    """Refer to a group's committed offsets as the `start` or `end` of a scan.
 
-    For a partition without a committed offset, the start is its first record, and the end is after its last. A scan
-    with this start can commit its end: see `Scan.commit`.
+    Use it as `start`, together with `Scan.commit`, to read only new records on each run. In a partition
+    without a committed offset, `start` falls back to the beginning and `end` to the end.
 
     Parameters
     ----------
     group_id : str
-        The id of the group.
+        Consumer group ID.
+
+    Returns
+    -------
+    Committed
+        A position to pass to `Topic.scan`.
 
     Examples
     --------
@@ -77,12 +91,14 @@ def committed(group_id: str) -> Committed:
 
 
 class Scan:
-    """A table of a topic's records, between offsets that are fixed when the scan is created; it can be read repeatedly.
+    """A lazy table over a fixed range of a topic's records, returned by `Topic.scan`.
 
-    The partitions follow one another, each in the order of its offsets. Each reading returns the same rows, or raises
-    `OffsetOutOfRangeError` if retention has removed some of them. Libraries with Arrow's PyCapsule interface accept a
-    scan directly: ``polars.DataFrame(scan)``, ``pyarrow.table(scan)``, ``duckdb.sql("select * from scan")``. A method
-    that needs a library raises `ImportError` if it is not installed.
+    Rows are ordered by partition, then by offset. You can read a scan repeatedly and get the same rows
+    each time. If retention has deleted some of them, reading raises `OffsetOutOfRangeError`.
+
+    A scan implements the Arrow PyCapsule interface, so `polars.DataFrame(scan)`, `pyarrow.table(scan)`
+    and `duckdb.sql("SELECT * FROM scan")` all work directly. Conversion methods raise `ImportError` if
+    the library that they need is not installed.
     """
 
     __slots__ = ("_native",)
@@ -93,37 +109,39 @@ class Scan:
 
     @property
     def topic(self) -> str:
-        """The topic's name."""
+        """The topic name."""
         return self._native.topic
 
     @property
     def columns(self) -> list[str]:
-        """The names of its columns."""
+        """The column names."""
         return [name for name, _ in self._native.columns]
 
     @property
     def key_format(self) -> str:
-        """The format of its keys; for "auto", the one that was chosen."""
+        """The key format. If you passed `"auto"`, this is the detected format."""
         return self._native.formats[0]
 
     @property
     def value_format(self) -> str:
-        """The format of its values; for "auto", the one that was chosen."""
+        """The value format. If you passed `"auto"`, this is the detected format."""
         return self._native.formats[1]
 
     @property
     def ranges(self) -> dict[int, tuple[int, int]]:
-        """The offsets to read in each partition: the first, and the one after the last."""
+        """The `(start, end)` offsets to read in each partition. The end is exclusive."""
         return {partition: (start, end) for partition, start, end in self._native.ranges}
 
     @property
     def positions(self) -> dict[int, int]:
-        """The offset after its rows in each partition: the `start` of the next scan, also after a trip through JSON.
+        """The offset at which the scan ends in each partition.
+
+        Pass this as the `start` of a later scan to resume from here. It can be saved as JSON.
 
         Raises
         ------
         ValueError
-            If the scan has a limit or ends at a time, because it then leaves out records before these offsets.
+            If the scan has a row limit or ends at a time, because resuming would skip records.
         """
         if self._native.most is not None or self._native.end_time is not None:
             raise ValueError(
@@ -134,7 +152,7 @@ class Scan:
 
     @property
     def schema(self) -> pyarrow.Schema:
-        """The schema of `to_pyarrow`, as a `pyarrow.Schema`."""
+        """The scan's schema, as a `pyarrow.Schema`."""
         return reading.schema(self._native)
 
     def _repr_html_(self) -> str:
@@ -154,59 +172,96 @@ class Scan:
         return self._native.stream(requested_schema, True)
 
     def to_pyarrow(self, *, progress: Progress = False) -> pyarrow.Table:
-        """Read the whole scan into a `pyarrow.Table`.
+        """Read the scan into a pyarrow Table.
 
-        If the fields of JSON values were inferred, the table's columns fit every value: `schema` is inferred from a
-        sample, and if a record has other fields or values of other types, the whole scan is read once more.
-        `to_pandas`, `to_polars` and `write_parquet` do the same. `to_duckdb`, `dataset` and `scan_polars` read a scan
-        of up to 256 MB once in advance.
-
-        Parameters
-        ----------
-        progress : bool or callable, default False
-            As in `to_batches`.
-        """
-        return reading.table(self._native, False, progress)
-
-    def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
-        """Read the scan as pyarrow batches; only a few of them are in memory at a time.
-
-        All batches have the same `schema`. Fields of JSON values that it lacks are left out, and a warning names them
-        at the end.
+        JSON columns are inferred from a sample. If other records contain additional fields or different
+        types, the scan is read again with a wider schema, so no data is lost. `to_pandas`, `to_polars` and
+        `write_parquet` do the same. The lazy `to_duckdb`, `dataset` and `scan_polars` methods instead check
+        the schema up front, for scans of up to 256 MB.
 
         Parameters
         ----------
         progress : bool or callable, default False
-            `True` shows a tqdm bar (tqdm must be installed), in a terminal and in a notebook. A function is called
-            after each batch with the number of offsets read and the total.
+            Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            `progress(offsets_read, total)` after each batch.
 
         Returns
         -------
-        iterator of pyarrow.RecordBatch
+        pyarrow.Table
+            A table with one row per record.
 
         Examples
         --------
         >>> import strandline as sl
         >>> with sl.Cluster() as cluster:
         ...     with cluster.producer() as producer:
-        ...         for number in range(9):
-        ...             _ = producer.send("numbers", value=str(number))
-        ...     scan = cluster.topic("numbers").scan(batch_rows=1000)
-        ...     table = scan.to_pyarrow(progress=lambda read, total: print(f"{read} of {total}"))
-        9 of 9
+        ...         _ = producer.send("orders", "tea")
+        ...         _ = producer.send("orders", "jam")
+        ...     table = cluster.topic("orders").scan(columns=["offset", "value"]).to_pyarrow()
+        >>> table.to_pydict()
+        {'offset': [0, 1], 'value': [b'tea', b'jam']}
+        """
+        return reading.table(self._native, False, progress)
+
+    def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
+        """Iterate over the scan in record batches, keeping only a few in memory at a time.
+
+        All batches share the scan's `schema`. JSON fields that are not in the schema are omitted, and
+        listed in a warning at the end.
+
+        Parameters
+        ----------
+        progress : bool or callable, default False
+            Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            `progress(offsets_read, total)` after each batch.
+
+        Returns
+        -------
+        iterator of pyarrow.RecordBatch
+            Batches of at most `batch_rows` rows.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("orders", "tea")
+        ...         _ = producer.send("orders", "jam")
+        ...     scan = cluster.topic("orders").scan()
+        ...     sum(batch.num_rows for batch in scan.to_batches())
+        2
         """
         module = needs("pyarrow", "Scan.to_batches")
         return (module.record_batch(batch) for batch in reading.batches(self._native, False, progress))
 
     def to_pandas(self, *, progress: Progress = False, **options: Any) -> pandas.DataFrame:
-        """Read the whole scan into a `pandas.DataFrame`.
+        """Read the scan into a pandas DataFrame.
 
         Parameters
         ----------
         progress : bool or callable, default False
-            As in `to_batches`.
-        **options
-            The options of `pyarrow.Table.to_pandas`.
+            Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            `progress(offsets_read, total)` after each batch.
+        **options : object
+            Keyword arguments passed to `pyarrow.Table.to_pandas`.
+
+        Returns
+        -------
+        pandas.DataFrame
+            A DataFrame with one row per record.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("flights", {"carrier": "UA", "delay": 11})
+        ...         _ = producer.send("flights", {"carrier": "AA", "delay": 4})
+        ...     scan = cluster.topic("flights").scan(value_format="json")
+        ...     scan.select(["carrier", "delay"]).to_pandas()
+          carrier  delay
+        0      UA     11
+        1      AA      4
         """
         needs("pandas", "Scan.to_pandas")
         needs("pyarrow", "Scan.to_pandas")
@@ -215,12 +270,29 @@ class Scan:
         return to_frame(reading.table(self._native, True, progress), **options)
 
     def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
-        """Read the whole scan into a `polars.DataFrame`.
+        """Read the scan into a polars DataFrame.
 
         Parameters
         ----------
         progress : bool or callable, default False
-            As in `to_batches`.
+            Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            `progress(offsets_read, total)` after each batch.
+
+        Returns
+        -------
+        polars.DataFrame
+            A DataFrame with one row per record.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         _ = producer.send("flights", {"carrier": "UA", "delay": 11})
+        ...         _ = producer.send("flights", {"carrier": "AA", "delay": 4})
+        ...     df = cluster.topic("flights").scan(value_format="json").to_polars()
+        >>> df["delay"].mean()
+        7.5
         """
         needs("polars", "Scan.to_polars")
         from strandline.scan._for_polars import to_polars
@@ -228,8 +300,15 @@ class Scan:
         return to_polars(self._native, progress)
 
     def scan_polars(self) -> polars.LazyFrame:
-        """Return a `polars.LazyFrame` of the scan: only the columns and rows that a query needs are read.
+        """Expose the scan as a polars LazyFrame.
 
+        Returns
+        -------
+        polars.LazyFrame
+            A LazyFrame that reads only the columns and rows that a query needs.
+
+        Examples
+        --------
         >>> import polars as pl, strandline as sl
         >>> with sl.Cluster() as cluster:
         ...     with cluster.producer() as producer:
@@ -245,12 +324,17 @@ class Scan:
         return scan_polars(reading.for_queries(self._native))
 
     def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None) -> duckdb.DuckDBPyRelation:
-        """Return a DuckDB relation that reads only what its queries need.
+        """Expose the scan as a DuckDB relation.
 
         Parameters
         ----------
         connection : duckdb.DuckDBPyConnection, optional
-            By default DuckDB's default connection.
+            Connection on which to create the relation. Defaults to DuckDB's global connection.
+
+        Returns
+        -------
+        duckdb.DuckDBPyRelation
+            A lazy relation that reads only the data that a query needs.
 
         Examples
         --------
@@ -277,14 +361,20 @@ class Scan:
         return relation
 
     def to_dask(self, npartitions: int | None = None) -> dask.dataframe.DataFrame:
-        """Return a Dask frame whose partitions are `splits` that read only the columns in use.
+        """Expose the scan as a Dask DataFrame.
 
-        Timestamps have the type of pandas, and all other columns have Arrow's types.
+        Each Dask partition reads one of the scan's `splits`, and decodes only the columns in use.
 
         Parameters
         ----------
         npartitions : int, optional
-            By default one for each million offsets, and at least as many as the scan has partitions.
+            Number of Dask partitions. Defaults to one per million offsets, or the number of topic
+            partitions if that is larger.
+
+        Returns
+        -------
+        dask.dataframe.DataFrame
+            A lazy DataFrame. Timestamps use the pandas dtype, and all other columns use Arrow dtypes.
         """
         needs("dask.dataframe", "Scan.to_dask")
         from strandline.scan import _dask_frame as dask_frame
@@ -292,12 +382,18 @@ class Scan:
         return dask_frame.of(self._parts(npartitions))
 
     def to_ray(self, blocks: int | None = None) -> Any:
-        """Return a `ray.data.Dataset` whose read tasks are `splits`.
+        """Expose the scan as a Ray Dataset.
 
         Parameters
         ----------
         blocks : int, optional
-            The number of tasks, by default as in `to_dask`.
+            Number of read tasks. Defaults to one per million offsets, or the number of topic partitions if
+            that is larger.
+
+        Returns
+        -------
+        ray.data.Dataset
+            A dataset in which each task reads one of the scan's `splits`.
         """
         module = needs("ray.data", "Scan.to_ray")
         from strandline.scan._ray_source import ScanDatasource
@@ -311,33 +407,52 @@ class Scan:
         return self.splits(max(1, len(self.ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
 
     def dataset(self) -> pyarrow.dataset.Dataset:
-        """Return a `pyarrow.dataset.Dataset` with exact filters that pushes down columns, offsets and partitions."""
+        """Expose the scan as a pyarrow Dataset.
+
+        Returns
+        -------
+        pyarrow.dataset.Dataset
+            A dataset that supports any filter, and pushes down column selection and filters on `offset` and
+            `partition`.
+        """
         needs("pyarrow.dataset", "Scan.dataset")
         from strandline.scan._dataset import ScanDataset
 
         return ScanDataset(reading.for_queries(self._native))
 
     def count(self) -> int:
-        """Count the records from the headers of their batches, without decoding them.
+        """Count the records without decoding them.
 
-        Batches are not decompressed, unless the scan starts or ends at a time.
+        The count comes from batch headers. Batches are decompressed only if the scan starts or ends at a
+        time.
+
+        Returns
+        -------
+        int
+            The number of records in the scan.
         """
         return self._native.count()
 
     @older_names(where="path")
     def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Any) -> int:
-        """Write the scan to a Parquet file, batch by batch, and return the number of rows.
+        """Write the scan to a Parquet file, one batch at a time.
 
-        The file appears only when it is complete: if this fails, an existing file is unchanged.
+        The write is atomic: if it fails, any existing file is left unchanged.
 
         Parameters
         ----------
-        path : path-like
-            The path of the file.
+        path : str or path-like
+            File to write.
         progress : bool or callable, default False
-            As in `to_batches`.
-        **options
-            The options of `pyarrow.parquet.ParquetWriter`.
+            Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            `progress(offsets_read, total)` after each batch.
+        **options : object
+            Keyword arguments passed to `pyarrow.parquet.ParquetWriter`.
+
+        Returns
+        -------
+        int
+            The number of rows written.
         """
         needs("pyarrow.parquet", "Scan.write_parquet")
         from strandline.scan._parquet import write
@@ -345,42 +460,58 @@ class Scan:
         return write(self._native, path, progress, options)
 
     def select(self, columns: str | Sequence[str]) -> Scan:
-        """Return the same scan with only these of its columns, in this order.
-
-        Parameters
-        ----------
-        columns : list of str
-            Names from `columns`.
-
-        Raises
-        ------
-        ValueError
-            If the scan has no such column.
-        """
-        return Scan(self._native.select(_names(columns)))
-
-    def drop(self, columns: str | Sequence[str]) -> Scan:
-        """Return the same scan without these of its columns.
+        """Select columns from the scan.
 
         Parameters
         ----------
         columns : str or list of str
-            Names from `columns`. For an inferred field of the values, all records are read first to fix the others.
+            Columns to keep, in output order.
+
+        Returns
+        -------
+        Scan
+            A new scan with only those columns.
 
         Raises
         ------
         ValueError
-            If the scan has no such column.
+            If a column does not exist.
+        """
+        return Scan(self._native.select(_names(columns)))
+
+    def drop(self, columns: str | Sequence[str]) -> Scan:
+        """Remove columns from the scan.
+
+        Parameters
+        ----------
+        columns : str or list of str
+            Columns to remove. Dropping an inferred value field first reads all records to determine the
+            remaining fields.
+
+        Returns
+        -------
+        Scan
+            A new scan without those columns.
+
+        Raises
+        ------
+        ValueError
+            If a column does not exist.
         """
         return Scan(self._native.without(_names(columns)))
 
     def head(self, rows: SupportsIndex = 5) -> Preview:
-        """Return a scan of the first rows, which shows them as a table with the types of its columns.
+        """Preview the first rows.
 
         Parameters
         ----------
         rows : int, default 5
-            The largest number of rows.
+            Maximum number of rows to return.
+
+        Returns
+        -------
+        Preview
+            A scan of those rows that displays as a table.
 
         Examples
         --------
@@ -398,27 +529,36 @@ class Scan:
         return Preview(self._native.limit(ends.counted(rows)))
 
     def tail(self, rows: SupportsIndex = 5) -> Preview:
-        """Return a scan of the last rows, which shows them as `head` does.
+        """Preview the last rows.
 
-        Among the last rows of several partitions, it has those with the newest timestamps.
+        With multiple partitions, this takes the last rows of each and keeps those with the newest
+        timestamps.
 
         Parameters
         ----------
         rows : int, default 5
-            The largest number of rows.
+            Maximum number of rows to return.
+
+        Returns
+        -------
+        Preview
+            A scan of those rows that displays as a table.
         """
         return Preview(ends.last(self._native, ends.counted(rows)))
 
     def commit(self) -> None:
-        """Commit `positions` for the group of `start=committed(group_id)`, so that its next scan has only new records.
+        """Commit the scan's end offsets, so that the group's next scan reads only new records.
 
-        A ``with`` block on such a scan calls this at its end, unless the block raises an exception. A later commit of
-        the group stays. Brokers forget a group after `offsets.retention.minutes` (a week) without a commit.
+        The scan must have been created with `start=committed(group_id)`. Using it as a context manager
+        commits automatically, unless the block raises an exception.
+
+        If the group has already committed later offsets, they are kept. Brokers expire a group's offsets
+        after `offsets.retention.minutes` (one week by default) without a commit.
 
         Raises
         ------
         ValueError
-            If the scan has another start, has a limit or ends at a time.
+            If the scan does not start at committed offsets, has a row limit, or ends at a time.
         KafkaError
             If the group has active members.
 
@@ -460,58 +600,78 @@ class Scan:
             raise AttributeError(advice.missing("Scan", name))
 
     def limit(self, rows: int) -> Scan:
-        """Return the same scan with at most this many rows.
+        """Limit the number of rows.
 
         Parameters
         ----------
         rows : int
-            The largest number of rows.
+            Maximum number of rows to read.
+
+        Returns
+        -------
+        Scan
+            A new scan with at most that many rows.
         """
         return Scan(self._native.limit(ends.counted(rows)))
 
     def within(self, ranges: Mapping[int, Sequence[int]] | Mapping[str, Sequence[int]]) -> Scan:
-        """Return the same scan with only these offsets.
+        """Restrict the scan to the given offset ranges.
 
         Parameters
         ----------
         ranges : dict of int to (int, int)
-            For each partition the first offset, and the one after the last; also `ranges` after a trip through JSON.
+            The `(start, end)` offsets for each partition. The end is exclusive. Also accepts a
+            `Scan.ranges` value that was saved as JSON.
+
+        Returns
+        -------
+        Scan
+            A new scan of the records in those ranges.
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
         return Scan(ends.pinned(self._native).within(offsets))
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:
-        """Return the same scan without the records before a time.
+        """Restrict the scan to records at or after a given time.
 
         Parameters
         ----------
         timestamp : int, datetime, date or str
-            As in `Producer.send`: an integer is milliseconds since 1970.
+            Earliest timestamp to include. Integers are milliseconds since the Unix epoch, and strings are
+            ISO 8601. Times without a time zone are treated as UTC.
+
+        Returns
+        -------
+        Scan
+            A new scan without the older records.
         """
         return Scan(ends.pinned(self._native).since(timestamp))
 
     def splits(self, count: int) -> list[Scan]:
-        """Split the scan into scans with about the same number of offsets.
+        """Split the scan into parts of roughly equal size for parallel processing.
 
-        Together, in order, they have the rows of this scan, and all have the same columns. If these are inferred, this
-        call reads all records to fix them; a `schema` for JSON avoids that.
+        All parts have the same columns. If the columns are inferred, this method first reads all records to
+        determine them. Pass a `schema` to `Topic.scan` to avoid that.
 
-        Scans can be pickled, so Dask's ``client.map``, Ray, Spark
-        and `multiprocessing` accept the parts directly. A pickled scan has the address of its cluster, the topic and
-        its id, the offsets, the columns, and **all options of `connect`, including secrets**, because the other process
-        opens its own connections: send it only where the secrets may go. The other process reads the same rows. It
-        reads the topic of a `Cluster` from its `bootstrap_servers`, so the cluster must still run, and a topic in a
-        data dir from its path.
+        Scans can be pickled, so you can pass the parts to Dask, Ray, Spark or `multiprocessing`. Each
+        worker opens its own connection, so the cluster must still be running, or the data directory must be
+        available at the same path. **A pickled scan contains all `connect` options, including
+        credentials.** Send it only to workers that you trust.
 
         Parameters
         ----------
         count : int
-            The number of scans; there are fewer if there are fewer offsets.
+            Number of parts. Fewer are returned if the scan has fewer offsets than this.
+
+        Returns
+        -------
+        list of Scan
+            Scans that, concatenated in order, contain the same rows as this one.
 
         Raises
         ------
         ValueError
-            If `count` is 0, or the scan has a limit.
+            If `count` is 0 or the scan has a row limit.
 
         Examples
         --------
@@ -550,9 +710,10 @@ class Scan:
 
 
 class Preview(Scan):
-    """A scan of a few rows, from `head` or `tail`: its repr is a table of them, which needs pyarrow.
+    """A small scan that displays as a table, returned by `head` and `tail`.
 
-    The repr shows keys and values with the format "auto", unless the scan names a format. Its last line then says so.
+    Displaying a preview requires pyarrow. Unless you specified formats, keys and values are displayed
+    using `"auto"`, which a footer points out.
     """
 
     __slots__ = ()

@@ -1,8 +1,10 @@
-"""Clusters, topics and reports for tests: the base of the pytest plugin.
+"""Test helpers for creating clusters and topics and reporting their contents.
 
-The plugin itself is `pytest_strandline`, which pytest finds by itself; it loads this module when a test first uses a
-cluster. This module does not depend on pytest, so it can serve other test runners as well.
+These helpers back the fixtures of the `pytest_strandline` plugin. They do not depend on pytest, so
+you can also use them with other test runners.
 
+Examples
+--------
 >>> from strandline.testing import ClusterSpec, Clusters, TopicFactory
 >>> with Clusters() as clusters:
 ...     cluster = clusters.get(ClusterSpec())
@@ -54,30 +56,35 @@ _WIDTH = 80
 
 @dataclass(frozen=True)
 class ClusterSpec:
-    """The configuration of a test's cluster; tests with equal specs share one cluster."""
+    """The configuration of a test cluster. Tests with equal specs share a cluster."""
 
     config: tuple[tuple[str, Any], ...] = ()
-    """The broker's keys, by Kafka's dotted names."""
+    """Broker configs as `(name, value)` pairs, using Kafka's dotted names."""
     clock: Literal["system", "manual"] = "system"
-    """The machine's clock, or a manual clock that the test advances."""
+    """Whether to use the system clock or a manual clock that the test advances."""
     tls: bool = False
     """Whether connections use TLS."""
     users: tuple[tuple[str, str], ...] = ()
-    """The users with their passwords; without any, clients need not log in."""
+    """Users as `(name, password)` pairs. If empty, authentication is disabled."""
     acls: tuple[Acl, ...] | None = None
-    """What the users may do; without it, everything."""
+    """Permissions granted to the users. `None` allows everything."""
     seed: Callable[[Cluster], object] | None = None
-    """Fills the cluster. It is called once, and each test gets a copy of the result."""
+    """A function that populates the cluster. It runs once, and each test gets a fork of the result."""
     brokers: int = 1
     """The number of brokers."""
 
     def start(self, from_snapshot: Path | None = None) -> Cluster:
-        """Start a cluster with this configuration, and with a schema registry; the seed is not called.
+        """Start a cluster with this configuration and a schema registry, without calling `seed`.
 
         Parameters
         ----------
         from_snapshot : Path, optional
-            A snapshot with which the cluster begins.
+            Snapshot to start from.
+
+        Returns
+        -------
+        Cluster
+            The running cluster.
         """
         return Cluster(
             from_snapshot=from_snapshot,
@@ -100,24 +107,29 @@ class ClusterSpec:
         seed: Callable[[Cluster], object] | None = None,
         brokers: int | None = None,
     ) -> ClusterSpec:
-        """Return a spec that differs in some keys, and in the other parameters that are given.
+        """Copy the spec, overriding the given settings.
 
         Parameters
         ----------
         config : dict
-            The broker's keys that differ, by Kafka's dotted names.
+            Broker configs to add or override, using Kafka's dotted names.
         clock : {"system", "manual"}, optional
-            By default the clock of this spec.
+            Clock to use.
         tls : bool, optional
-            Whether connections use TLS, by default as in this spec.
-        users : dict, optional
-            The users with their passwords, by default those of this spec.
+            Whether connections use TLS.
+        users : dict of str to str, optional
+            Usernames mapped to passwords.
         acls : list of Acl, optional
-            What the users may do, by default as in this spec.
+            Permissions to grant to the users.
         seed : callable, optional
-            Fills the cluster, by default as in this spec.
+            Function that populates the cluster.
         brokers : int, optional
-            The number of brokers, by default as in this spec.
+            Number of brokers.
+
+        Returns
+        -------
+        ClusterSpec
+            The new spec. Omitted settings keep their current values.
         """
         return ClusterSpec(
             tuple(sorted({**dict(self.config), **config}.items())),
@@ -144,12 +156,13 @@ def _is_down(cluster: Cluster | Client) -> bool:
 
 
 class Clusters:
-    """The clusters of one test run: each is started on first use, and `close()` stops all.
+    """A pool of clusters for a test session. Each cluster starts on first use.
 
     Parameters
     ----------
     shared : Path, optional
-        A folder that several processes share, so that each seed is called only once for all of them.
+        Directory shared between worker processes, so that each seed function runs only once across all
+        of them.
     """
 
     def __init__(self, shared: Path | None = None) -> None:
@@ -166,22 +179,22 @@ class Clusters:
         return [*self._watched, *(cluster for _, cluster in self._running)]
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
-        """Return the cluster of a spec, or `None` if it was not started or is closed.
+        """Return the running cluster for a spec, or `None` if there is none.
 
         Parameters
         ----------
         spec : ClusterSpec
-            The configuration of the cluster.
+            Configuration of the cluster to look up.
         """
         return next((cluster for known, cluster in self._running if known == spec and _is_open(cluster)), None)
 
     def get(self, spec: ClusterSpec) -> Cluster:
-        """Return the cluster of a spec, and start it if necessary.
+        """Return the cluster for a spec, starting it if necessary.
 
         Parameters
         ----------
         spec : ClusterSpec
-            The configuration of the cluster.
+            Cluster configuration.
         """
         cluster = self.running(spec)
         if cluster is None:
@@ -190,15 +203,21 @@ class Clusters:
         return cluster
 
     def copy(self, spec: ClusterSpec, name: str | None = None) -> Cluster:
-        """Return a new copy of the cluster that the seed of a spec has filled; the caller closes it.
+        """Fork a seeded cluster, running its seed function first if necessary.
 
         Parameters
         ----------
         spec : ClusterSpec
-            The configuration of the cluster, with a seed.
+            Cluster configuration, which must include a `seed`.
         name : str, optional
-            What the processes that share a folder call this seed. The default is the name of its function, which
-            does not tell apart the seeds from one factory. A seed without any name is called once in each process.
+            Name that identifies the seed across worker processes. Defaults to the function's qualified
+            name, which is the same for all closures from one factory. A callable with no name runs once per
+            process.
+
+        Returns
+        -------
+        Cluster
+            A new fork, which the caller must close.
         """
         seeded = self.running(spec)
         if seeded is None:
@@ -230,12 +249,12 @@ class Clusters:
         return spec.start(from_snapshot=snapshot)
 
     def stop(self, spec: ClusterSpec) -> None:
-        """Stop the cluster of a spec, if it was started.
+        """Stop the cluster for a spec, if it is running.
 
         Parameters
         ----------
         spec : ClusterSpec
-            The configuration of the cluster.
+            Configuration of the cluster to stop.
         """
         cluster = self.running(spec)
         if cluster is not None:
@@ -243,7 +262,7 @@ class Clusters:
             cluster.close()
 
     def are_up(self) -> bool:
-        """Return whether all brokers of the open clusters run, and none is paused."""
+        """Return whether every broker in every open cluster is running and not paused."""
         for cluster in self._all():
             with suppress(ClosedError):
                 # This raises for a closed cluster, whose brokers count as stopped.
@@ -253,7 +272,7 @@ class Clusters:
         return True
 
     def heal(self) -> None:
-        """End the faults of all open clusters, and wait for the brokers that were down."""
+        """Clear all faults in the open clusters, and wait for stopped brokers to recover."""
         were_up = self.are_up()
         for cluster in self._all():
             with suppress(ClosedError):
@@ -276,14 +295,16 @@ class Clusters:
 
 
 class KafkaTopic(str):
-    """A topic that was created for one test; a `str` with its name, so that every Kafka client accepts it.
+    """A topic created for a single test.
+
+    This is a `str` subclass whose value is the topic name, so you can pass it to any Kafka client.
 
     Parameters
     ----------
     name : str
-        The name of an existing topic.
+        Name of an existing topic.
     cluster : Cluster
-        The cluster of the topic.
+        Cluster that hosts the topic.
     """
 
     __slots__ = ("_cluster",)
@@ -297,7 +318,7 @@ class KafkaTopic(str):
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster of the topic."""
+        """The cluster that hosts the topic."""
         return self._cluster
 
     @property
@@ -307,7 +328,7 @@ class KafkaTopic(str):
 
     @property
     def topic(self) -> Topic:
-        """The `Topic` object: its partitions, offsets and configs, and `scan()`."""
+        """The underlying `Topic`, for scans and for inspecting partitions, offsets and configs."""
         return self.cluster.topic(self.name)
 
     def messages(
@@ -316,22 +337,37 @@ class KafkaTopic(str):
         timeout: Duration = 10.0,
         isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
     ) -> list[Message]:
-        """Read all records of the topic, in the order of its partitions and offsets.
+        """Read all messages in the topic, optionally waiting for them to arrive.
 
         Parameters
         ----------
         count : int, optional
-            First wait until the topic has at least this many records. By default it does not wait.
+            Wait until the topic contains at least this many messages. By default, returns without waiting.
         timeout : float, str or timedelta, default 10.0
-            How long to wait for them, in seconds.
+            Maximum time to wait, in seconds.
         isolation_level : {"read_committed", "read_uncommitted"}, optional
-            By default, as for a consumer, the records of open and aborted transactions are included, and a warning is
-            logged if there is one.
+            Transaction isolation level. By default, messages from open and aborted transactions are
+            included, and a warning is logged if there are any.
+
+        Returns
+        -------
+        list of Message
+            The messages, ordered by partition and offset.
 
         Raises
         ------
         AssertionError
-            If there are fewer records after `timeout`; it shows those that have arrived.
+            If fewer than `count` messages arrive in time. The error shows the messages that did arrive.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> from strandline.testing import TopicFactory
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     topic = TopicFactory(cluster, "test_checkout")()
+        ...     _ = producer.send(topic, "tea")
+        ...     [message.value for message in topic.messages(count=1)]
+        [b'tea']
         """
         __tracebackhide__ = True
         timeout = convert.seconds("timeout", timeout)
@@ -378,20 +414,20 @@ class KafkaTopic(str):
 
 
 class TopicFactory:
-    """Creates the topics of one test, with unique names that contain the test's name.
+    """A callable that creates uniquely named topics for a test.
 
     Parameters
     ----------
     cluster : Cluster
-        The cluster of the topics.
+        Cluster to create the topics in.
     test : str
-        The name of the test.
+        Test name, used as the prefix of each topic name.
     num_partitions : int, default 1
-        The number of partitions of a topic, unless the call has another.
+        Default number of partitions per topic.
     config : dict, optional
-        Kafka's topic keys for all of the topics.
+        Kafka topic configs to apply to every topic.
     partitions : int, optional
-        Another name for `num_partitions`.
+        Alias for `num_partitions`.
     """
 
     def __init__(
@@ -424,17 +460,18 @@ class TopicFactory:
         Parameters
         ----------
         suffix : str, optional
-            Text at the end of the topic's name.
+            Text to append to the topic name.
         num_partitions : int, optional
-            By default the number that the factory has.
+            Number of partitions. Defaults to the factory's setting.
         config : dict, optional
-            More topic keys, which override those of the factory.
+            Topic configs that extend or override the factory's configs.
         partitions : int, optional
-            Another name for `num_partitions`.
+            Alias for `num_partitions`.
 
         Returns
         -------
         KafkaTopic
+            The new topic.
         """
         base = f"{self._base}-{suffix}" if suffix else self._base
         count = convert.either(num_partitions=num_partitions, partitions=partitions)
@@ -452,7 +489,7 @@ class TopicFactory:
         return topic
 
     def close(self) -> None:
-        """Delete the topics that were created and still exist."""
+        """Delete all remaining topics created by this factory."""
         admin = self.cluster.admin()
         there = set(admin.list_topics())
         made = [topic.name for topic in self.made if topic in there]
@@ -489,14 +526,19 @@ def _last_messages(
 
 
 def report(cluster: Cluster, topics: Iterable[str]) -> str:
-    """Return a short report of topics: the last records of each partition.
+    """Summarize the contents of topics for a test failure report.
 
     Parameters
     ----------
     cluster : Cluster
-        The cluster of the topics.
+        Cluster that hosts the topics.
     topics : iterable of str
-        Their names.
+        Names of the topics to summarize.
+
+    Returns
+    -------
+    str
+        Each topic's record count and the last records in each partition.
     """
     names = list(dict.fromkeys(topics))
     lines: list[str] = []

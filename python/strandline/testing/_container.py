@@ -32,23 +32,24 @@ _OF_A_CONTAINER = (
 
 
 class KafkaContainer:
-    """A broker in this process, with the methods that tests call on the `KafkaContainer` of testcontainers.
+    """An embedded replacement for testcontainers' `KafkaContainer` that does not need Docker.
 
-    It has a schema registry, and its data is deleted by `stop`. Like Apache Kafka, it answers the metadata request that
-    creates a topic with UNKNOWN_TOPIC_OR_PARTITION.
+    It includes a schema registry, and `stop` deletes its data. As in Apache Kafka, a metadata request
+    that auto-creates a topic initially returns `UNKNOWN_TOPIC_OR_PARTITION`.
 
     Parameters
     ----------
     image : str, optional
-        It has no effect.
+        Docker image name. Ignored.
     port : int, default 9093
-        The port "in the container", for `with_bind_ports` and `get_exposed_port`. Clients get a free port.
+        Container-side port that identifies the broker in `with_bind_ports` and `get_exposed_port`. The
+        broker actually listens on a free port.
     listener_name : str, default "PLAINTEXT"
-        The name of the clients' listener, for variables such as `KAFKA_LISTENER_NAME_...`.
+        Name of the client listener, as used in `KAFKA_LISTENER_NAME_*` variables.
     security_protocol : str, default "PLAINTEXT"
-        The protocol of that listener.
-    **docker
-        Options for Docker. Only `env`, a dict of variables, has an effect.
+        Security protocol of the client listener.
+    **docker : object
+        Docker options. All are ignored except `env`, a dict of environment variables.
 
     Examples
     --------
@@ -84,37 +85,39 @@ class KafkaContainer:
         self._closing = ExitStack()
 
     def with_env(self, key: str, value: object) -> Self:
-        """Set a variable of Kafka's image for the next start. Those for addresses, folders and ids have no effect.
+        """Set a Kafka image environment variable, which takes effect at the next `start`.
+
+        Variables that configure addresses, directories and node IDs are ignored.
 
         Parameters
         ----------
         key : str
-            The name of the variable, such as `KAFKA_NUM_PARTITIONS`.
+            Variable name, such as `KAFKA_NUM_PARTITIONS`.
         value : str, int or bool
-            Its value.
+            Variable value.
         """
         self.env[key] = str(value)
         return self
 
     def with_envs(self, **variables: object) -> Self:
-        """Set several variables for the next start.
+        """Set multiple environment variables, which take effect at the next `start`.
 
         Parameters
         ----------
-        **variables
-            The variables, as in `with_env`.
+        **variables : str, int or bool
+            Variables to set, such as `KAFKA_NUM_PARTITIONS=4`.
         """
         for key, value in variables.items():
             self.with_env(key, value)
         return self
 
     def with_env_file(self, env_file: str | PathLike[str]) -> Self:
-        """Set the variables of a file for the next start. This needs python-dotenv, as testcontainers does.
+        """Load environment variables from a file for the next `start`. Requires python-dotenv.
 
         Parameters
         ----------
-        env_file : str or path
-            The file, with a line `KEY=VALUE` for each variable.
+        env_file : str or path-like
+            File with one `KEY=VALUE` line per variable.
         """
         try:
             dotenv = import_module("dotenv")
@@ -123,23 +126,23 @@ class KafkaContainer:
         return self.with_envs(**dotenv.dotenv_values(env_file))
 
     def with_cluster_id(self, cluster_id: str) -> Self:
-        """Set the id of the cluster for the next start.
+        """Set the cluster ID, which takes effect at the next `start`.
 
         Parameters
         ----------
         cluster_id : str
-            The id that clients see; by default a random one.
+            ID to report to clients instead of a random one.
         """
         self.cluster_id = cluster_id
         return self
 
     def with_exposed_ports(self, *ports: int | str) -> Self:
-        """Return the container: the ports of the broker and of the registry are always exposed.
+        """Do nothing and return the container. Provided for compatibility with testcontainers.
 
         Parameters
         ----------
         *ports : int or str
-            They have no effect.
+            Ignored, because the broker and registry ports are always exposed.
         """
         return self
 
@@ -149,60 +152,62 @@ class KafkaContainer:
         Parameters
         ----------
         container : int or str
-            The port in the container. Only `port` has an effect.
-        host : int, optional
-            The port for clients; by default a free one.
+            Container-side port. The call is ignored unless this is the broker's `port`.
+        host : int or str, optional
+            Port that clients connect to. Defaults to a free port.
         """
         if str(container).removesuffix("/tcp") == str(self.port):
             self._host_port = int(host or 0)
         return self
 
     def with_name(self, name: str) -> Self:
-        """Return the container.
+        """Do nothing and return the container. Provided for compatibility with testcontainers.
 
         Parameters
         ----------
         name : str
-            It has no effect.
+            Container name. Ignored.
         """
         return self
 
     def with_kraft(self) -> Self:
-        """Return the container: its broker never needs ZooKeeper."""
+        """Return the container. The broker always runs without ZooKeeper."""
         self.kraft_enabled = True
         return self
 
     def with_kwargs(self, **docker: Any) -> Self:
-        """Return the container.
+        """Do nothing and return the container. Provided for compatibility with testcontainers.
 
         Parameters
         ----------
-        **docker
-            Options for Docker, which have no effect.
+        **docker : object
+            Docker options. Ignored.
         """
         return self
 
     def with_tmpfs_mount(self, container_path: str, size: str | None = None) -> Self:
-        """Return the container: its data is temporary anyway.
+        """Do nothing and return the container. Provided for compatibility with testcontainers.
 
         Parameters
         ----------
-        container_path, size : str
-            They have no effect.
+        container_path : str
+            Mount point. Ignored, because the data is always temporary.
+        size : str, optional
+            Mount size. Ignored.
         """
         return self
 
     def maybe_emulate_amd64(self) -> Self:
-        """Return the container: its broker needs no emulation."""
+        """Do nothing and return the container. Provided for compatibility with testcontainers."""
         return self
 
     def waiting_for(self, strategy: object) -> Self:
-        """Return the container.
+        """Do nothing and return the container. Provided for compatibility with testcontainers.
 
         Parameters
         ----------
-        strategy
-            It has no effect, because the broker answers when `start` returns.
+        strategy : object
+            Wait strategy. Ignored, because the broker is ready when `start` returns.
         """
         return self
 
@@ -211,16 +216,16 @@ class KafkaContainer:
 
     @property
     def status(self) -> str:
-        """Whether the broker is "running" or "not_started"."""
+        """The container status: `"running"` or `"not_started"`."""
         return "not_started" if self._cluster is None else "running"
 
     def start(self, timeout: float | None = None) -> Self:
-        """Start the broker, unless it runs. It answers when this returns.
+        """Start the broker if it is not running, and wait until it is ready.
 
         Parameters
         ----------
         timeout : float, optional
-            It has no effect, because a start takes milliseconds.
+            Ignored, because startup takes milliseconds.
         """
         if self._cluster is None:
             pairs, topics = _read_image_variables(self.env)
@@ -244,12 +249,14 @@ class KafkaContainer:
         return folder
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:
-        """Stop the broker, and delete its data.
+        """Stop the broker and delete its data.
 
         Parameters
         ----------
-        force, delete_volume : bool
-            They have no effect.
+        force : bool, default True
+            Ignored. The broker always shuts down gracefully.
+        delete_volume : bool, default True
+            Ignored. The data is always deleted.
         """
         cluster, self._cluster = self._cluster, None
         with self._closing:
@@ -258,13 +265,13 @@ class KafkaContainer:
 
     @property
     def cluster(self) -> Cluster:
-        """The running `strandline.Cluster`, for its faults, scans and clients."""
+        """The underlying `strandline.Cluster`, for creating clients, scanning topics and injecting faults."""
         if self._cluster is None:
             raise ClosedError("the KafkaContainer does not run: call start(), or use it in a with block")
         return self._cluster
 
     def get_bootstrap_server(self) -> str:
-        """Return `host:port`, for any Kafka client."""
+        """Return the broker's `host:port` address."""
         return self.cluster.bootstrap_servers
 
     def get_schema_registry_address(self) -> str:
@@ -272,11 +279,11 @@ class KafkaContainer:
         return self.cluster.schema_registry_url
 
     def get_container_host_ip(self) -> str:
-        """Return the host of the broker and of the registry."""
+        """Return the IP address that the broker and schema registry listen on."""
         return _HOST
 
     def get_exposed_port(self, port: int) -> int:
-        """Return the port that stands for one in the container.
+        """Return the host port that corresponds to a container-side port.
 
         Parameters
         ----------
@@ -298,22 +305,24 @@ class KafkaContainer:
 
 
 class RedpandaContainer(KafkaContainer):
-    """A `KafkaContainer` with the ports of testcontainers' `RedpandaContainer`.
+    """An embedded replacement for testcontainers' `RedpandaContainer`.
+
+    It behaves like `KafkaContainer`, but uses Redpanda's port numbers.
 
     Parameters
     ----------
     image : str, optional
-        It has no effect.
-    **docker
-        As for `KafkaContainer`.
+        Docker image name. Ignored.
+    **docker : object
+        Docker options. All are ignored except `env`, a dict of environment variables.
     """
 
     __module__ = "strandline.testing"
 
     redpanda_port = 9092
-    """The port of the broker "in the container"."""
+    """The broker's container-side port."""
     schema_registry_port = 8081
-    """The port of the schema registry "in the container"."""
+    """The schema registry's container-side port."""
 
     def __init__(self, image: str | None = None, **docker: Any) -> None:
         """Describe the broker; `start` starts it."""

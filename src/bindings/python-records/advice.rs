@@ -19,13 +19,13 @@ pub fn missing(py: Python<'_>, class: &str, name: &str) -> PyResult<()> {
 
 #[pymethods]
 impl Producer {
-    /// Not available: confluent-kafka's `produce` is `send`.
+    /// Not available: use `send` instead of confluent-kafka's `produce`.
     #[getter]
     fn produce(&self, py: Python<'_>) -> PyResult<()> {
         missing(py, "Producer", "produce")
     }
 
-    /// Not available: records are sent in the background, without confluent-kafka's `poll`.
+    /// Not available: records are sent in the background, so there is no need to poll.
     #[getter]
     fn poll(&self, py: Python<'_>) -> PyResult<()> {
         missing(py, "Producer", "poll")
@@ -40,7 +40,7 @@ impl Producer {
 
 #[pymethods]
 impl Delivery {
-    /// Not available: kafka-python's `get` is `result`.
+    /// Not available: use `result` instead of kafka-python's `get`.
     #[getter(get)]
     fn instead_of_get(&self, py: Python<'_>) -> PyResult<()> {
         missing(py, "Delivery", "get")
@@ -49,7 +49,7 @@ impl Delivery {
 
 #[pymethods]
 impl Message {
-    /// Not available: a consumer raises its errors.
+    /// Not available: the consumer raises errors as exceptions.
     #[getter]
     fn error(&self, py: Python<'_>) -> PyResult<()> {
         missing(py, "Message", "error")

@@ -26,16 +26,21 @@ use strandline_python_runtime::{Home, errors};
 
 use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
 
-/// The result of a record that `AsyncProducer.send` accepted: `await` it for its `RecordMetadata`.
+/// An awaitable result of `AsyncProducer.send` that resolves to `RecordMetadata`.
 ///
-/// It is an asyncio future, bound to the event loop in which the record was sent: `asyncio.gather`, `wait_for` and
-/// `shield` accept it, and `create_task` makes a task of it (which `asyncio.wait` requires). Records of one batch are
-/// done together. Awaiting it is optional: the record is sent anyway, even if the wait is cancelled.
+/// A delivery behaves like an asyncio future bound to the event loop that sent the record. You can pass
+/// it to `asyncio.gather`, `wait_for` and `shield`. For `asyncio.wait`, wrap it with `create_task`
+/// first.
 ///
+/// The record is sent even if you cancel the delivery or never await it. Records in the same batch
+/// complete together.
+///
+/// Examples
+/// --------
 /// >>> import asyncio
-/// >>> from strandline import Cluster
+/// >>> import strandline as sl
 /// >>> async def main():
-/// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
+/// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
 /// ...         sent = [producer.send("flights", carrier) for carrier in ("UA", "AA", "B6")]
 /// ...         return [metadata.offset for metadata in await asyncio.gather(*sent)]
 /// >>> asyncio.run(main())
@@ -173,16 +178,21 @@ fn copy_context(py: Python<'_>) -> PyResult<Py<PyAny>> {
 
 #[pymethods]
 impl AsyncDelivery {
-    /// Return the record's metadata, once it is known.
+    /// Return the result of a completed delivery.
+    ///
+    /// Returns
+    /// -------
+    /// RecordMetadata
+    ///     The record's topic, partition, offset and timestamp.
     ///
     /// Raises
     /// ------
     /// InvalidStateError
-    ///     If the result is not known yet.
+    ///     If the delivery is still pending.
     /// CancelledError
-    ///     If the wait was cancelled.
+    ///     If the delivery was cancelled.
     /// KafkaError
-    ///     If the record was not written: the broker's error.
+    ///     If the record could not be written.
     fn result(&self, py: Python<'_>) -> PyResult<Py<RecordMetadata>> {
         match self.ended(py)? {
             Some(result) => untracked(py, outcome(result)?),
@@ -190,14 +200,14 @@ impl AsyncDelivery {
         }
     }
 
-    /// Return the exception if the record was not written, and `None` if it was.
+    /// Return the exception that the delivery failed with, or `None` if it succeeded.
     ///
     /// Raises
     /// ------
     /// InvalidStateError
-    ///     If the result is not known yet.
+    ///     If the delivery is still pending.
     /// CancelledError
-    ///     If the wait was cancelled.
+    ///     If the delivery was cancelled.
     fn exception<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         match self.ended(py)? {
             Some(Ok(_)) => Ok(None),
@@ -206,27 +216,27 @@ impl AsyncDelivery {
         }
     }
 
-    /// Return whether the result is known or the wait was cancelled.
+    /// Return whether the delivery has succeeded, failed or been cancelled.
     fn done(&self) -> PyResult<bool> {
         Ok(self.state.lock().cancelled.is_some() || self.sent.get()?.get().is_some_and(Sent::is_done))
     }
 
-    /// Return whether the wait was cancelled.
+    /// Return whether the delivery was cancelled.
     fn cancelled(&self) -> bool {
         self.state.lock().cancelled.is_some()
     }
 
-    /// Cancel the wait for everything that awaits this delivery. The record is sent anyway.
+    /// Cancel all waits on this delivery. The record is still sent.
     ///
     /// Parameters
     /// ----------
     /// msg : object, optional
-    ///     The argument of the `CancelledError`.
+    ///     Message to pass to the `CancelledError`.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     `False` if the delivery is already done.
+    ///     `False` if the delivery had already completed.
     #[pyo3(signature = (msg=None))]
     fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> PyResult<bool> {
         let this = slf.get();
@@ -242,13 +252,14 @@ impl AsyncDelivery {
         Ok(true)
     }
 
-    /// Let the event loop call a function with this delivery once it is done.
+    /// Add a callback that the event loop runs when the delivery completes.
     ///
     /// Parameters
     /// ----------
     /// fn : callable
+    ///     Function to call, with the delivery as its only argument.
     /// context : contextvars.Context, optional
-    ///     The context in which it runs.
+    ///     Context to run the callback in.
     #[pyo3(signature = (r#fn, *, context=None))]
     fn add_done_callback(slf: &Bound<'_, Self>, r#fn: Py<PyAny>, context: Option<Py<PyAny>>) -> PyResult<()> {
         let (py, this) = (slf.py(), slf.get());
@@ -270,16 +281,17 @@ impl AsyncDelivery {
         Ok(())
     }
 
-    /// Remove a function from the callbacks.
+    /// Remove a callback added with `add_done_callback`.
     ///
     /// Parameters
     /// ----------
     /// fn : callable
+    ///     Callback to remove.
     ///
     /// Returns
     /// -------
     /// int
-    ///     How often it was registered.
+    ///     The number of registrations removed.
     fn remove_done_callback(&self, r#fn: &Bound<'_, PyAny>) -> PyResult<usize> {
         let py = r#fn.py();
         // Comparing may run Python, so not under the lock.
@@ -295,7 +307,7 @@ impl AsyncDelivery {
         Ok(removed)
     }
 
-    /// Return the event loop of this delivery.
+    /// Return the event loop that the delivery is bound to.
     fn get_loop(&self, py: Python<'_>) -> Py<PyAny> {
         self.event_loop.clone_ref(py)
     }
@@ -346,12 +358,26 @@ impl AsyncDelivery {
         }
     }
 
-    /// Part of the coroutine protocol: asyncio drives coroutines with it.
+    /// Advance the delivery. asyncio calls this as part of the coroutine protocol.
+    ///
+    /// Parameters
+    /// ----------
+    /// _value : object
+    ///     Ignored.
     fn send(slf: Py<Self>, py: Python<'_>, _value: &Bound<'_, PyAny>) -> PyResult<Py<Self>> {
         AsyncDelivery::__next__(slf, py)
     }
 
-    /// Part of the coroutine protocol: raises the given exception.
+    /// Raise an exception. asyncio calls this as part of the coroutine protocol.
+    ///
+    /// Parameters
+    /// ----------
+    /// kind : type or BaseException
+    ///     Exception class or instance to raise.
+    /// value : object, optional
+    ///     Exception value, if `kind` is a class.
+    /// _traceback : traceback, optional
+    ///     Ignored.
     #[pyo3(signature = (kind, value=None, _traceback=None))]
     fn throw(
         &self,
@@ -362,7 +388,7 @@ impl AsyncDelivery {
         Err(thrown(kind, value)?)
     }
 
-    /// Part of the coroutine protocol: does nothing.
+    /// Do nothing. This method is required by the coroutine protocol.
     fn close(&self) {}
 
     /// Pickled as a `Delivery` once it is done, because another process has another event loop.

@@ -10,16 +10,18 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors};
 
-/// The topic, partition, offset and timestamp of a record that was sent.
+/// The location and timestamp of a successfully written record.
 ///
 /// Parameters
 /// ----------
 /// topic : str
+///     Topic name.
 /// partition : int
+///     Partition number.
 /// offset : int or None
-///     `None` if the broker did not return it, as with `acks=0`.
+///     Offset within the partition, or `None` if the broker did not report it, as with `acks=0`.
 /// timestamp : int
-///     Milliseconds since 1970.
+///     Record timestamp, in milliseconds since the Unix epoch.
 ///
 /// Examples
 /// --------
@@ -30,13 +32,13 @@ use strandline_python_runtime::{Home, arg, convert, errors};
 #[derive(PartialEq, Eq, Hash)]
 pub struct RecordMetadata {
     topic: Arc<str>,
-    /// The partition.
+    /// The partition that the record was written to.
     #[pyo3(get)]
     partition: i32,
-    /// The offset; `None` if the broker did not return it, as with `acks=0`.
+    /// The record's offset, or `None` if the broker did not report it, as with `acks=0`.
     #[pyo3(get)]
     offset: Option<Offset>,
-    /// Milliseconds since 1970: the record's own, or the broker's (log append time).
+    /// The record's create time or log append time, in milliseconds since the Unix epoch.
     #[pyo3(get)]
     timestamp: Timestamp,
 }
@@ -49,7 +51,7 @@ impl RecordMetadata {
         RecordMetadata { topic: topic.into(), partition, offset, timestamp }
     }
 
-    /// The topic.
+    /// The topic that the record was written to.
     #[getter]
     fn topic(&self) -> &str {
         &self.topic
@@ -74,13 +76,15 @@ impl From<Delivered> for RecordMetadata {
     }
 }
 
-/// The pending or final result of a record that was sent.
+/// A future for the result of `Producer.send`.
 ///
-/// Wait for it with `result()`, poll it with `done()`, or `await` it in asyncio. Records of one batch are done
-/// together. A delivery that is done can be pickled.
+/// Block on it with `result()`, check it with `done()`, or `await` it in asyncio code. Records in the
+/// same batch complete together. A completed delivery can be pickled.
 ///
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster, cluster.producer() as producer:
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
 /// ...     delivery = producer.send("flights", value=b"EWR-IAH")
 /// ...     delivery.result(timeout=10).offset
 /// 0
@@ -125,19 +129,33 @@ pub(crate) fn outcome(result: strandline_client::Result<Delivered>) -> PyResult<
 
 #[pymethods]
 impl Delivery {
-    /// Wait until the record is written, and return its metadata.
+    /// Wait until the record is written and return its metadata.
     ///
     /// Parameters
     /// ----------
-    /// timeout : float, optional
-    ///     In seconds. By default the wait ends after `delivery_timeout_ms` at the latest.
+    /// timeout : float, str or timedelta, optional
+    ///     Maximum time to wait, in seconds. By default, only the producer's `delivery_timeout_ms` limits
+    ///     the wait.
+    ///
+    /// Returns
+    /// -------
+    /// RecordMetadata
+    ///     The record's topic, partition, offset and timestamp.
     ///
     /// Raises
     /// ------
     /// RequestTimedOutError
-    ///     After `timeout`. The record may still be written later.
+    ///     If the timeout expires. The record may still be written later.
     /// KafkaError
-    ///     If the record was not written: the broker's error.
+    ///     If the record could not be written.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    /// ...     metadata = producer.send("orders", "tea").result()
+    /// >>> metadata.topic, metadata.partition, metadata.offset
+    /// ('orders', 0, 0)
     #[pyo3(signature = (timeout=None))]
     fn result(
         &self,
@@ -164,7 +182,7 @@ impl Delivery {
         }
     }
 
-    /// Return whether the result of the record is known.
+    /// Return whether the delivery has succeeded or failed.
     fn done(&self) -> PyResult<bool> {
         match &self.0 {
             Progress::Sent(sent) => Ok(sent.get()?.is_done()),

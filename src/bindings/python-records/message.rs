@@ -148,27 +148,35 @@ impl MessageBatch {
     }
 }
 
-/// A record that a consumer returns: its partition, offset, timestamp, key, value and headers.
+/// A record returned by a consumer.
 ///
-/// It can be pickled, and so be sent to another process. Tests can create messages with the constructor.
+/// Messages can be pickled and passed to other processes. You can also construct them directly, for
+/// example to unit test a handler.
 ///
 /// Parameters
 /// ----------
 /// topic : str
-/// partition, offset : int
+///     Topic name.
+/// partition : int
+///     Partition number.
+/// offset : int
+///     Offset within the partition.
 /// timestamp : int, default -1
-///     Milliseconds since 1970; -1 means that there is none.
-/// key, value : bytes or str, optional
-///     A `str` is stored as UTF-8.
-/// headers : dict or list of pairs, optional
-///     Names (`str`) and values (bytes, `str` or `None`).
+///     Milliseconds since the Unix epoch, or -1 for no timestamp.
+/// key : bytes or str, optional
+///     Record key. Strings are encoded as UTF-8.
+/// value : bytes or str, optional
+///     Record value. Strings are encoded as UTF-8.
+/// headers : dict or list of tuple, optional
+///     Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
+///     `str` or `None`.
 /// leader_epoch : int, optional
-///     The epoch of the leader that wrote the record.
+///     Epoch of the partition leader that wrote the record.
 ///
 /// Examples
 /// --------
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster:
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster:
 /// ...     cluster.producer().send("flights", key=b"UA", value=b"EWR-IAH").result().offset
 /// ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
 /// ...     message.key, message.value, message.partition, message.offset
@@ -259,59 +267,64 @@ impl Message {
         Ok((py.get_type::<Message>(), fields.into_pyobject(py)?))
     }
 
-    /// The topic.
+    /// The topic name.
     #[getter]
     fn topic<'py>(&self, py: Python<'py>) -> Bound<'py, PyString> {
         PyString::new(py, &self.batch.partition.topic)
     }
 
-    /// The partition.
+    /// The partition number.
     #[getter]
     fn partition(&self) -> i32 {
         self.batch.partition.partition
     }
 
-    /// The offset in the partition.
+    /// The offset within the partition.
     #[getter]
     fn offset(&self) -> Offset {
         self.place().offset
     }
 
-    /// The timestamp in milliseconds since 1970: when the producer created the record, or when the broker appended it
-    /// (log append time). -1 if there is none.
+    /// The create time or log append time in milliseconds since the Unix epoch, or -1 if unset.
     #[getter]
     fn timestamp(&self) -> Timestamp {
         self.place().timestamp
     }
 
-    /// The timestamp as a `datetime` in UTC; `None` if there is none.
+    /// The timestamp as a UTC `datetime`, or `None` if unset.
     #[getter]
     fn datetime<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         convert::datetime(py, self.place().timestamp)
     }
 
-    /// The key, or `None`.
+    /// The key as bytes, or `None` if the record has no key.
     #[getter]
     fn key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         self.bytes(py, self.place().key)
     }
 
-    /// The value; `None` is a tombstone, which deletes its key in a compacted topic.
+    /// The value as bytes, or `None` for a tombstone, which deletes its key from a compacted topic.
     #[getter]
     fn value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         self.bytes(py, self.place().value)
     }
 
-    /// Return the value as Python objects, read as JSON; `None` if there is no value.
+    /// Parse the value or key as JSON.
     ///
     /// Parameters
     /// ----------
     /// part : {"value", "key"}, default "value"
+    ///     Part of the message to parse.
+    ///
+    /// Returns
+    /// -------
+    /// object
+    ///     The parsed object, or `None` if that part is null.
     ///
     /// Raises
     /// ------
     /// ValueError
-    ///     If it is not JSON.
+    ///     If the data is not valid JSON.
     ///
     /// Examples
     /// --------
@@ -343,31 +356,33 @@ impl Message {
         })
     }
 
-    /// Return the value as Python objects, by its schema: a dict for a record of Avro, Protobuf or JSON Schema.
+    /// Decode an Avro, Protobuf or JSON Schema value or key using the schema registry.
     ///
     /// Parameters
     /// ----------
     /// part : {"value", "key"}, default "value"
+    ///     Part of the message to decode.
     ///
     /// Returns
     /// -------
     /// object
-    ///     With `datetime`, `Decimal` and `bytes` as the schema says; `None` if there is no value.
+    ///     The decoded object, or `None` if that part is null. Records become dicts, with `datetime`,
+    ///     `Decimal` and `bytes` fields where the schema specifies them.
     ///
     /// Raises
     /// ------
     /// ValueError
-    ///     If the value has no schema, or cannot be decoded by it. A JSON Schema is not validated.
+    ///     If the data has no schema ID or cannot be decoded. JSON Schema data is parsed but not validated.
     /// SchemaRegistryError
-    ///     If the registry does not know its schema.
+    ///     If the schema is not in the registry.
     /// InvalidRequestError
-    ///     If the client of the message has no schema registry.
+    ///     If the client has no schema registry configured.
     ///
     /// Examples
     /// --------
     /// >>> import polars as pl
-    /// >>> from strandline import Cluster
-    /// >>> with Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
     /// ...     _ = producer.send_table("flights", pl.DataFrame({"carrier": ["UA"], "delay": [11]}), value_format="avro")
     /// ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
     /// ...     print(message.decode())
@@ -404,7 +419,7 @@ impl Message {
         }
     }
 
-    /// The headers in their order, including duplicates: a list of (key, value or `None`).
+    /// The headers as an ordered list of `(name, value)` pairs. Names can repeat, and values can be `None`.
     #[getter]
     fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         let body = self.batch.body.anywhere();
@@ -415,7 +430,7 @@ impl Message {
         PyList::new(py, self.place().headers.iter().map(pair).collect::<PyResult<Vec<_>>>()?)
     }
 
-    /// The epoch of the leader that wrote the record; `None` if the broker did not return it.
+    /// The epoch of the leader that wrote the record, or `None` if the broker did not report it.
     #[getter]
     fn leader_epoch(&self) -> Option<LeaderEpoch> {
         (self.batch.leader_epoch >= 0).then_some(self.batch.leader_epoch)

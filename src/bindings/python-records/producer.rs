@@ -31,24 +31,31 @@ use crate::retention::Retention;
 use crate::send_table::{self, Arguments, Table};
 use crate::transaction::{AsyncTransaction, Transaction};
 
-/// Sends records to a cluster; any number of threads may share one.
+/// A thread-safe client that writes records to topics.
 ///
-/// Created by `Cluster.producer` and `Client.producer`, or with a cluster's address: `Producer("host:9092")`. Records
-/// are collected in one batch per partition, which is sent when it is full (`batch_size`) or has waited long enough
-/// (`linger_ms`). The key selects the partition, as in Kafka's own clients; records without a key go to one partition
-/// after another, a batch at a time.
+/// Create one with `Cluster.producer` or `Client.producer`, or connect directly with
+/// `Producer("host:9092")`.
+///
+/// Records are batched per partition and sent in the background when a batch reaches `batch_size` or
+/// `linger_ms` elapses. Keys map to the same partitions as in Kafka's Java client. Records without a
+/// key rotate across partitions, one batch at a time.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers : str or list of str
-///     Addresses of brokers, as in `connect`.
-/// config, **configs
-///     Kafka's producer keys, as in `Cluster.producer`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// config : dict or path-like, optional
+///     Producer configuration, as a dict of Kafka config names (`{"linger.ms": 20}`) or the path to a
+///     properties file.
+/// **configs : ConfigValue
+///     Producer configuration as keyword arguments, with underscores instead of dots, such as
+///     `acks="all"` or `linger_ms=20`.
 ///
 /// Examples
 /// --------
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster:
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster:
 /// ...     with cluster.producer(linger_ms=20, compression_type="lz4") as producer:
 /// ...         for flight in (b"EWR-IAH", b"LGA-IAH"):
 /// ...             _ = producer.send("flights", key=b"UA", value=flight)
@@ -57,24 +64,33 @@ use crate::transaction::{AsyncTransaction, Transaction};
 #[pyclass(frozen, module = "strandline")]
 pub struct Producer(Shared);
 
-/// A `Producer` for asyncio, or any event loop of its kind; any number of tasks, loops and threads may share one.
+/// The asyncio version of `Producer`.
 ///
-/// Created by `Cluster.async_producer` and `Client.async_producer`, or with a cluster's address. It is ready at once,
-/// and ends with `await close()` or at the end of its `async with` block. `await producer.send(...)` returns when the
-/// record is written. Without the `await`, `send` accepts the record and returns at once, and its result can be awaited
-/// later, alone or with others.
+/// Create one with `Cluster.async_producer` or `Client.async_producer`, or connect directly with a
+/// broker address. It is ready to use immediately, and can be shared across tasks, event loops and
+/// threads. Close it with `await producer.close()` or an `async with` block.
+///
+/// `await producer.send(...)` waits until the record is written. For higher throughput, call `send`
+/// several times and await the results together.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers, config, **configs
-///     As in `Producer`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// config : dict or path-like, optional
+///     Producer configuration, as a dict of Kafka config names (`{"linger.ms": 20}`) or the path to a
+///     properties file.
+/// **configs : ConfigValue
+///     Producer configuration as keyword arguments, with underscores instead of dots, such as
+///     `acks="all"` or `linger_ms=20`.
 ///
 /// Examples
 /// --------
 /// >>> import asyncio
-/// >>> from strandline import Cluster
+/// >>> import strandline as sl
 /// >>> async def main():
-/// ...     async with Cluster() as cluster, cluster.async_producer(linger_ms=20) as producer:
+/// ...     async with sl.Cluster() as cluster, cluster.async_producer(linger_ms=20) as producer:
 /// ...         first = await producer.send("flights", key=b"UA", value=b"EWR-IAH")
 /// ...         rest = await asyncio.gather(*[producer.send("flights", str(number)) for number in range(100)])
 /// ...         return first.offset, rest[-1].offset
@@ -155,20 +171,29 @@ impl AsyncProducer {
 faces! {
     Shared
     waits {
-        /// Send all accepted records without waiting for `linger_ms`, and wait until each is written or has failed.
+        /// Send all buffered records immediately and wait until each succeeds or fails.
         ///
-        /// The result of each record is in its delivery. Records that were not written are logged as an error, unless
-        /// their deliveries were checked before.
+        /// A failed record does not make `flush` raise an exception. Check its delivery for the result.
+        /// Failures that you have not checked are logged as errors.
         ///
         /// Parameters
         /// ----------
-        /// timeout : float, optional
-        ///     In seconds; by default there is no limit.
+        /// timeout : float, str or timedelta, optional
+        ///     Maximum time to wait, in seconds. By default, there is no limit.
         ///
         /// Raises
         /// ------
         /// RequestTimedOutError
-        ///     After `timeout`.
+        ///     If the timeout expires.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster, cluster.producer(linger_ms=1000) as producer:
+        /// ...     delivery = producer.send("orders", "tea")
+        /// ...     producer.flush()
+        /// ...     delivery.done()
+        /// True
         #[pyo3(signature = (timeout=None))]
         fn flush(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
             let (inner, timeout) = (self.inner()?.clone(), convert::timeout(timeout)?);
@@ -186,15 +211,15 @@ faces! {
             }))
         }
 
-        /// Send all accepted records and close the producer; a second call does nothing.
+        /// Flush buffered records and close the producer.
         ///
-        /// Records that were not written are logged, as by `flush`.
+        /// Failures that you have not checked are logged as errors. Calling this method again has no effect.
         ///
         /// Parameters
         /// ----------
-        /// timeout : float, optional
-        ///     In seconds; by default the limit of a delivery (`delivery_timeout_ms`). Records that are not written by
-        ///     then are given up, and their deliveries raise `ClosedError`.
+        /// timeout : float, str or timedelta, optional
+        ///     Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms`. Records that are still
+        ///     pending after the timeout are abandoned, and their deliveries raise `ClosedError`.
         #[pyo3(signature = (timeout=None))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
             let inner = self.inner()?.clone();
@@ -204,20 +229,22 @@ faces! {
             Ok(Call::raw(async move { inner.end(within).await }, convert).whole())
         }
 
-        /// Return the current partitions of a topic.
+        /// List a topic's partitions.
         ///
         /// Parameters
         /// ----------
-        /// topic : str
+        /// topic : str or Topic
+        ///     Topic to look up.
         ///
         /// Returns
         /// -------
         /// list of int
+        ///     The partition numbers.
         ///
         /// Examples
         /// --------
-        /// >>> from strandline import Cluster
-        /// >>> with Cluster() as cluster:
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
         /// ...     _ = cluster.create_topic("flights", num_partitions=4)
         /// ...     cluster.producer().partitions_for("flights")
         /// [0, 1, 2, 3]
@@ -244,57 +271,71 @@ faces! {
             Producer::make(py, &source, None, None)
         }
 
-        /// Accept a record for sending, and return at once.
+        /// Send a record in the background.
         ///
-        /// It waits, up to `max_block_ms` (a minute by default), only while the topic's metadata is unknown or
-        /// `buffer_memory` (32 MiB) is used up.
+        /// This method normally returns immediately. If the topic's metadata is not yet available or the buffer
+        /// is full (`buffer_memory`, 32 MiB by default), it blocks for up to `max_block_ms` (one minute by
+        /// default).
         ///
         /// Parameters
         /// ----------
-        /// topic : str
+        /// topic : str or Topic
+        ///     Topic to write to.
         /// value : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Anything with a buffer is sent as it is, `str` as UTF-8, and the others as JSON. `None` is a tombstone.
+        ///     Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        ///     objects are serialized according to `value_format`. `None` sends a tombstone.
         /// key : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Like `value`.
+        ///     Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        ///     objects are serialized according to `key_format`.
         /// partition : int, optional
-        ///     By default the key selects the partition, or the producer if there is no key.
+        ///     Partition to write to. By default, the key's hash determines the partition, and records without
+        ///     a key are spread across partitions.
         /// timestamp : int, datetime, date or str, optional
-        ///     The time of the event: milliseconds since 1970 (also as text), a `datetime` or `date`, pandas' or
-        ///     numpy's, or ISO 8601. A time without a zone is in UTC. By default the current time. The first time that
-        ///     is older than the retention of the topic causes a warning.
-        /// headers : dict or list of pairs, optional
-        ///     Names (`str`) and values (bytes, `str` or `None`).
+        ///     Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
+        ///     NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+        ///     time. The producer warns once per topic if a timestamp is older than the retention period.
+        /// headers : dict or list of tuple, optional
+        ///     Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
+        ///     `str` or `None`.
         /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-        ///     By default "json"; with `schema` its language, or for a model or Arrow that of the topic's subject if it has
-        ///     one. The others need a schema registry, and without `schema` they use the latest schema of that subject.
+        ///     Serialization format for the value. Every format except `"json"` requires a schema registry, and
+        ///     uses the latest schema registered for the topic unless you pass `schema`.
+        ///
+        ///     By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
+        ///     `schema` selects the format already registered for the topic. Otherwise, the default is
+        ///     `"json"`.
         /// schema : Schema, optional
-        ///     A schema of Arrow, a pydantic model, a dataclass, the text of an Avro, Protobuf or JSON schema, or a
-        ///     generated Protobuf class. The first call registers it. Values are converted to its types if that is exact.
-        /// key_format, key_schema : optional
-        ///     The same for the key.
+        ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+        ///     Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the
+        ///     schema's types if the cast is lossless.
+        /// key_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     Serialization format for the key. The default is derived from `key_schema` by the same rules as
+        ///     for values.
+        /// key_schema : Schema, optional
+        ///     Key schema. Accepts the same types as `schema`.
         ///
         /// Returns
         /// -------
         /// Delivery
-        ///     The pending result of the record.
+        ///     A future for the result. Call its `result()` method to wait for the broker's acknowledgement.
         ///
         /// Raises
         /// ------
         /// ValueError
-        ///     If the value or the key does not fit its schema. The error names the field, its value and its type.
+        ///     If the value or key does not match its schema.
         /// BufferExhaustedError
-        ///     If `buffer_memory` is still used up after `max_block_ms`.
+        ///     If the buffer is still full after `max_block_ms`.
         /// InvalidRequestError
-        ///     If the topic has no such partition, or the timestamp is negative.
+        ///     If the partition does not exist or the timestamp is negative.
         /// MessageTooLargeError
         ///     If the record is larger than `max_request_size`.
         /// KafkaError
-        ///     If the topic's metadata is not available after `max_block_ms`: the last error.
+        ///     If the topic's metadata is still unavailable after `max_block_ms`.
         ///
         /// Examples
         /// --------
-        /// >>> from strandline import Cluster
-        /// >>> with Cluster() as cluster, cluster.producer() as producer:
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
         /// ...     sent = producer.send("flights", b"EWR-IAH", key="UA", headers={"source": b"nycflights13"})
         /// ...     sent.result(timeout=10).offset
         /// 0
@@ -333,79 +374,89 @@ faces! {
             })
         }
 
-        /// Send the rows of a table as records, and wait until each is written or known to have failed.
+        /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
         ///
-        /// The table is read batch by batch, so it may be larger than memory; no row becomes a Python object. While
-        /// `buffer_memory` is used up this waits, as `send` does. Rows that fail are also logged as an error.
+        /// The data is streamed in batches without converting rows to Python objects, so it can be larger than
+        /// memory. Reading pauses while the producer's buffer is full. Failed rows are reported in the result
+        /// and logged as errors.
         ///
         /// Parameters
         /// ----------
-        /// topic : str
-        /// data : table
-        ///     Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
-        ///     batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
-        ///     Or a list of dicts, which needs pyarrow; a field that a dict lacks is null, or its default. With
-        ///     `schema`, the list may have models, dataclasses or Protobuf messages.
+        /// topic : str or Topic
+        ///     Topic to write to.
+        /// data : DataFrame, Arrow-compatible object or list of dict
+        ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
+        ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+        ///
+        ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
+        ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
         /// key : str or list of str, optional
-        ///     A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
-        ///     `scan(key_format="int64")`. A list of columns becomes a JSON object. By default the key is null.
-        ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value
-        ///     without `keep`.
+        ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
+        ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
+        ///     columns is encoded as a JSON object. By default, records have no key.
         /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
-        ///     "text" sends the column `key` as text, such as `b"42"`. The last four are as in `send`.
+        ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
+        ///     `"avro"` and `"protobuf"` require a schema registry.
         /// key_schema : Schema, optional
-        ///     The schema of the keys, as in `send`.
+        ///     Key schema. Accepts the same types as `schema`.
         /// keep : bool, default False
-        ///     Whether the default value also has the columns of `key` and `timestamp`.
+        ///     Also include the `key` and `timestamp` columns in the value.
         /// keep_key : bool, default False
-        ///     The same for the columns of `key` alone.
+        ///     Also include the `key` columns in the value.
         /// value : str or list of str, optional
-        ///     Like `key`. By default a JSON object of all columns without another use.
-        /// partition : int or str, optional
-        ///     A number, or a column of numbers. By default the key selects the partition, or the producer if there is
-        ///     no key.
+        ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
+        ///     object of all columns that no other argument uses.
         /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-        ///     The default is as in `send`. All formats but "json" need a schema registry. For these and without
-        ///     `schema`, the value has the schema of the topic's subject if the columns fit into it, and otherwise one
-        ///     that is inferred from the columns and registered.
+        ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
+        ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
+        ///     schema if the columns match it, and otherwise infer and register a new one.
         /// schema : Schema, optional
-        ///     The schema of the values, as in `send`. A row that does not fit it fails. A column that it names is in
-        ///     the value, even if it is the key or the timestamp too.
-        /// tombstones : str, optional
-        ///     A column of booleans. A row with `True` becomes a record without a value, which deletes its key from a
-        ///     compacted topic.
-        /// allow_nan : bool, default False
-        ///     Whether "json" has `NaN` and `Infinity`, which scans and Python's `json` read, instead of null.
+        ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+        ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
+        ///     is included in the value, even if it is also the key or timestamp.
+        /// partition : int or str, optional
+        ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
+        ///     determines the partition, and records without a key are spread across partitions.
         /// timestamp : str, optional
-        ///     A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
-        ///     current time, which is also the default.
-        /// pace : float, optional
-        ///     Replay the rows as if they were live: this many seconds of the column `timestamp` pass in one second, so
-        ///     3600 is an hour a second. The rows keep their order and their timestamps; an older row follows at once.
+        ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
+        ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
+        ///     is used.
         /// headers : str, optional
-        ///     A column of `list<struct<key, value>>`, as in a scan, or of maps, dicts or lists of pairs.
+        ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
+        ///     `list<struct<key, value>>` type that scans return.
+        /// tombstones : str, optional
+        ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
+        ///     deletes their key from a compacted topic.
+        /// allow_nan : bool, default False
+        ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
+        ///     these values.
+        /// pace : float, optional
+        ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
+        ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
+        ///     rows are sent immediately.
         ///
         /// Returns
         /// -------
         /// SentTable
-        ///     How many rows were written, to which offsets, and which rows failed, each with its exception.
+        ///     The number of rows written, their offsets, and each failed row with its exception.
         ///
         /// Raises
         /// ------
         /// TypeError
-        ///     If `data` has no Arrow interface.
+        ///     If `data` is not a supported table type.
         /// ValueError
-        ///     If an argument is invalid (a missing column, a type without a byte format), before anything is sent; or
-        ///     if the data ends with an error, after the rows before it were sent.
+        ///     If an argument is invalid, such as a missing column or a type that cannot be serialized. In that
+        ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
+        ///     been sent.
         /// SchemaRegistryError
-        ///     If the registry refuses the schema, for example because it is not compatible with earlier ones.
+        ///     If the registry rejects the schema, for example as incompatible with an earlier version.
         ///
         /// Examples
         /// --------
         /// >>> import polars as pl
-        /// >>> from strandline import Cluster
+        /// >>> import strandline as sl
         /// >>> flights = pl.DataFrame({"carrier": ["UA", "AA"], "to": ["IAH", "MIA"], "delay": [11, None]})
-        /// >>> with Cluster() as cluster, cluster.producer() as producer:
+        /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
         /// ...     sent = producer.send_table("flights", flights, key="carrier")
         /// ...     topic = cluster.topic("flights")
         /// ...     values = topic.scan(value_format="text").to_pyarrow()["value"].to_pylist()
@@ -451,26 +502,41 @@ faces! {
             signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
         }
 
-        /// Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
+        /// Create a transaction for use in a `with` block.
         ///
-        /// The producer needs a `transactional_id`. It names the work, and stays the same when the program starts again.
-        /// The first transaction waits until those of earlier producers with the same id have ended; these producers can
-        /// no longer write. Outside of a transaction, such a producer sends no records.
+        /// The transaction commits when the block exits normally, and aborts if the block raises an exception.
+        ///
+        /// The producer must have a `transactional_id` that stays the same across restarts, and can send
+        /// records only inside a transaction. Its first transaction fences earlier producers with the same ID
+        /// and waits for their transactions to end.
         ///
         /// Returns
         /// -------
         /// Transaction
+        ///     A context manager that begins the transaction on entry.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     On entering the block: without a `transactional_id`, or while another transaction is open.
+        ///     On entering the block, if the producer has no `transactional_id` or a transaction is already
+        ///     open.
         /// TransactionAbortableError
-        ///     On leaving it: if a record was not written, or if the transaction was open for longer than
-        ///     `transaction_timeout_ms` (a minute). Nothing is committed, and the next transaction may try again.
+        ///     On leaving the block, if a record failed or the transaction exceeded `transaction_timeout_ms`
+        ///     (one minute by default). Nothing is committed, and you can retry in a new transaction.
         /// ProducerFencedError
-        ///     On leaving it: if another producer has the same `transactional_id`. On clusters before Kafka 4.0 also after
-        ///     the time-out.
+        ///     On leaving the block, if a newer producer uses the same `transactional_id`. Brokers older than
+        ///     Kafka 4.0 also report a transaction timeout this way.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer(transactional_id="billing") as producer:
+        /// ...         with producer.transaction():
+        /// ...             _ = producer.send("invoices", {"id": 1})
+        /// ...             _ = producer.send("ledger", {"amount": 42})
+        /// ...     cluster.topic("ledger").record_count
+        /// 1
         fn transaction(&self) -> PyResult<Transaction> {
             Ok(Transaction::new(self.0.inner()?))
         }
@@ -501,36 +567,70 @@ faces! {
             AsyncProducer::make(py, &source, None, None)
         }
 
-        /// Accept a record for sending, and return an awaitable of its metadata.
+        /// Send a record in the background and return an awaitable for the result.
         ///
-        /// The call itself accepts the record, so records are sent in the order of the calls, whether or not they are
-        /// awaited. It never waits. While the topic's metadata is unknown or `buffer_memory` (32 MiB) is used up,
-        /// records wait in a line, each up to `max_block_ms`. This line may use up to `buffer_memory` once more.
-        /// Cancelling the wait does not cancel the record. Only the first record with a schema waits, for the registry.
+        /// The call itself enqueues the record, so records are sent in call order whether or not you await
+        /// them. Cancelling the awaitable does not cancel the record.
+        ///
+        /// This method blocks only the first time a schema is used, to contact the registry. If the topic's
+        /// metadata is not yet available or the buffer is full (`buffer_memory`, 32 MiB by default), records
+        /// wait for up to `max_block_ms` in an overflow queue of the same size.
         ///
         /// Parameters
         /// ----------
-        /// topic, value, key, partition, timestamp, headers, value_format, schema, key_format, key_schema
-        ///     As in `Producer.send`.
+        /// topic : str or Topic
+        ///     Topic to write to.
+        /// value : bytes, str, dict, list, dataclass or pydantic model, optional
+        ///     Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        ///     objects are serialized according to `value_format`. `None` sends a tombstone.
+        /// key : bytes, str, dict, list, dataclass or pydantic model, optional
+        ///     Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        ///     objects are serialized according to `key_format`.
+        /// partition : int, optional
+        ///     Partition to write to. By default, the key's hash determines the partition, and records without
+        ///     a key are spread across partitions.
+        /// timestamp : int, datetime, date or str, optional
+        ///     Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
+        ///     NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+        ///     time. The producer warns once per topic if a timestamp is older than the retention period.
+        /// headers : dict or list of tuple, optional
+        ///     Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
+        ///     `str` or `None`.
+        /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     Serialization format for the value. Every format except `"json"` requires a schema registry, and
+        ///     uses the latest schema registered for the topic unless you pass `schema`.
+        ///
+        ///     By default, an Avro, Protobuf or JSON `schema` selects its own format, and a model or Arrow
+        ///     `schema` selects the format already registered for the topic. Otherwise, the default is
+        ///     `"json"`.
+        /// schema : Schema, optional
+        ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+        ///     Protobuf or JSON Schema definition. It is registered on first use. Values are cast to the
+        ///     schema's types if the cast is lossless.
+        /// key_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     Serialization format for the key. The default is derived from `key_schema` by the same rules as
+        ///     for values.
+        /// key_schema : Schema, optional
+        ///     Key schema. Accepts the same types as `schema`.
         ///
         /// Returns
         /// -------
         /// AsyncDelivery
-        ///     It is done when the record is written, and returns its `RecordMetadata`.
+        ///     An awaitable that resolves to `RecordMetadata` once the record is written.
         ///
         /// Raises
         /// ------
         /// BufferExhaustedError
-        ///     If the line is full too, because the program sends without ever awaiting.
+        ///     If the overflow queue is also full. Await deliveries regularly to apply backpressure.
         /// MessageTooLargeError
         ///     If the record is larger than `max_request_size`.
         ///
         /// Examples
         /// --------
         /// >>> import asyncio
-        /// >>> from strandline import Cluster
+        /// >>> import strandline as sl
         /// >>> async def main():
-        /// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
+        /// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
         /// ...         return await producer.send("flights", b"EWR-IAH", key="UA", timestamp="2013-01-01T10:00Z")
         /// >>> asyncio.run(main())
         /// RecordMetadata(topic='flights', partition=0, offset=0, timestamp=1357034400000)
@@ -573,24 +673,89 @@ faces! {
             })
         }
 
-        /// Send the rows of a table as records, and wait until each is written or known to have failed.
+        /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
         ///
-        /// The table is read in a thread. If the wait is cancelled, only the rows that were accepted by then are sent.
+        /// The data is read in a background thread. If the call is cancelled, rows that are already buffered
+        /// are still sent, and the rest are skipped.
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, key_format, key_schema, keep, keep_key, value, value_format, schema
-        ///     As in `Producer.send_table`.
-        /// partition, timestamp, headers, tombstones, allow_nan, pace
-        ///     As in `Producer.send_table`, with the same result and errors.
+        /// topic : str or Topic
+        ///     Topic to write to.
+        /// data : DataFrame, Arrow-compatible object or list of dict
+        ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
+        ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+        ///
+        ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
+        ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
+        /// key : str or list of str, optional
+        ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
+        ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
+        ///     columns is encoded as a JSON object. By default, records have no key.
+        /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
+        ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
+        ///     `"avro"` and `"protobuf"` require a schema registry.
+        /// key_schema : Schema, optional
+        ///     Key schema. Accepts the same types as `schema`.
+        /// keep : bool, default False
+        ///     Also include the `key` and `timestamp` columns in the value.
+        /// keep_key : bool, default False
+        ///     Also include the `key` columns in the value.
+        /// value : str or list of str, optional
+        ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
+        ///     object of all columns that no other argument uses.
+        /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
+        ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
+        ///     schema if the columns match it, and otherwise infer and register a new one.
+        /// schema : Schema, optional
+        ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+        ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
+        ///     is included in the value, even if it is also the key or timestamp.
+        /// partition : int or str, optional
+        ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
+        ///     determines the partition, and records without a key are spread across partitions.
+        /// timestamp : str, optional
+        ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
+        ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
+        ///     is used.
+        /// headers : str, optional
+        ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
+        ///     `list<struct<key, value>>` type that scans return.
+        /// tombstones : str, optional
+        ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
+        ///     deletes their key from a compacted topic.
+        /// allow_nan : bool, default False
+        ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
+        ///     these values.
+        /// pace : float, optional
+        ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
+        ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
+        ///     rows are sent immediately.
+        ///
+        /// Returns
+        /// -------
+        /// SentTable
+        ///     The number of rows written, their offsets, and each failed row with its exception.
+        ///
+        /// Raises
+        /// ------
+        /// TypeError
+        ///     If `data` is not a supported table type.
+        /// ValueError
+        ///     If an argument is invalid, such as a missing column or a type that cannot be serialized. In that
+        ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
+        ///     been sent.
+        /// SchemaRegistryError
+        ///     If the registry rejects the schema, for example as incompatible with an earlier version.
         ///
         /// Examples
         /// --------
         /// >>> import asyncio
         /// >>> import polars as pl
-        /// >>> from strandline import Cluster
+        /// >>> import strandline as sl
         /// >>> async def main():
-        /// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
+        /// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
         /// ...         return await producer.send_table("flights", pl.DataFrame({"carrier": ["UA", "AA"]}))
         /// >>> asyncio.run(main()).rows
         /// 2
@@ -628,26 +793,30 @@ faces! {
             Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
         }
 
-        /// Return a transaction, for a `async with` block: committed at its end, aborted if it raises an exception.
+        /// Create a transaction for use in an `async with` block.
         ///
-        /// The producer needs a `transactional_id`. It names the work, and stays the same when the program starts again.
-        /// The first transaction waits until those of earlier producers with the same id have ended; these producers can
-        /// no longer write. Outside of a transaction, such a producer sends no records.
+        /// The transaction commits when the block exits normally, and aborts if the block raises an exception.
+        ///
+        /// The producer must have a `transactional_id` that stays the same across restarts, and can send
+        /// records only inside a transaction. Its first transaction fences earlier producers with the same ID
+        /// and waits for their transactions to end.
         ///
         /// Returns
         /// -------
         /// AsyncTransaction
+        ///     An asynchronous context manager that begins the transaction on entry.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     On entering the block: without a `transactional_id`, or while another transaction is open.
+        ///     On entering the block, if the producer has no `transactional_id` or a transaction is already
+        ///     open.
         /// TransactionAbortableError
-        ///     On leaving it: if a record was not written, or if the transaction was open for longer than
-        ///     `transaction_timeout_ms` (a minute). Nothing is committed, and the next transaction may try again.
+        ///     On leaving the block, if a record failed or the transaction exceeded `transaction_timeout_ms`
+        ///     (one minute by default). Nothing is committed, and you can retry in a new transaction.
         /// ProducerFencedError
-        ///     On leaving it: if another producer has the same `transactional_id`. On clusters before Kafka 4.0 also after
-        ///     the time-out.
+        ///     On leaving the block, if a newer producer uses the same `transactional_id`. Brokers older than
+        ///     Kafka 4.0 also report a transaction timeout this way.
         fn transaction(&self) -> PyResult<AsyncTransaction> {
             Ok(AsyncTransaction::new(self.0.inner()?))
         }

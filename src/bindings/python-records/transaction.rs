@@ -17,16 +17,16 @@ use strandline_python_scan::stream;
 use crate::consumer::group_offsets;
 use crate::producer_state::Inner;
 
-/// A transaction of a `Producer`: the result of `Producer.transaction`, to be used with `with`.
+/// A context manager that writes records atomically, returned by `Producer.transaction`.
 ///
-/// All records that the producer sends within the block belong to the transaction. It is committed at the end of the
-/// block, and aborted if the block raises an exception. Consumers with `isolation_level="read_committed"` see all of its
-/// records after the commit, and none of them before the commit or after an abort.
+/// Every record that the producer sends inside the `with` block is part of the transaction. The
+/// transaction commits when the block exits normally, and aborts if the block raises an exception.
+/// Consumers with `isolation_level="read_committed"` see the records only after a commit.
 ///
 /// Examples
 /// --------
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster, cluster.producer(transactional_id="billing") as producer:
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, cluster.producer(transactional_id="billing") as producer:
 /// ...     with producer.transaction():
 /// ...         _ = producer.send("invoices", "invoice 1")
 /// ...         _ = producer.send("ledger", "42.00")
@@ -39,14 +39,17 @@ use crate::producer_state::Inner;
 #[pyclass(frozen, module = "strandline")]
 pub struct Transaction(Shared);
 
-/// A transaction of an `AsyncProducer`, to be used with `async with`; otherwise like `Transaction`.
+/// The asyncio version of `Transaction`, returned by `AsyncProducer.transaction`.
+///
+/// The transaction commits when its `async with` block exits normally, and aborts if the block raises
+/// an exception.
 ///
 /// Examples
 /// --------
 /// >>> import asyncio
-/// >>> from strandline import Cluster
+/// >>> import strandline as sl
 /// >>> async def main():
-/// ...     async with Cluster() as cluster, cluster.async_producer(transactional_id="billing") as producer:
+/// ...     async with sl.Cluster() as cluster, cluster.async_producer(transactional_id="billing") as producer:
 /// ...         async with producer.transaction():
 /// ...             first = producer.send("invoices", "invoice 1")
 /// ...             second = producer.send("invoices", "invoice 2")
@@ -159,31 +162,33 @@ fn not_open() -> ClientError {
 faces! {
     Shared
     waits {
-        /// Commit offsets of a consumer's group with the transaction: they take effect if it is committed.
+        /// Commit a consumer's offsets as part of the transaction.
         ///
-        /// So a program that reads messages, and writes what follows from them, handles each message exactly once, even
-        /// if it is killed and started again. After an abort the consumer continues after the messages that it
-        /// returned: seek to `consumer.committed()` to handle them again.
+        /// The offsets and output records are committed atomically, which gives a consume-transform-produce
+        /// loop exactly-once semantics, even across crashes. Aborting does not rewind the consumer. To
+        /// reprocess the messages, seek to `consumer.committed_offsets()`.
         ///
         /// Parameters
         /// ----------
         /// consumer : Consumer, AsyncConsumer or Stream
-        ///     With a `group_id`, and with `enable_auto_commit=False` or, for a stream, `commit=False`.
+        ///     Consumer whose offsets to commit. It must have a `group_id` and `enable_auto_commit=False`
+        ///     (`commit=False` for a stream).
         /// offsets : dict or Message, optional
-        ///     As in `Consumer.commit`. By default the offsets after all returned messages; in a handler of
-        ///     `Consumer.process`, those of its partition with its message as done.
+        ///     Either the last processed message, or a dict that maps each partition to the next offset to
+        ///     read. By default, commits all messages returned so far. Inside a `Consumer.process` handler, the
+        ///     default covers only the current partition and treats the current message as complete.
         ///
         /// Raises
         /// ------
         /// IllegalGenerationError, UnknownMemberIdError, RebalanceInProgressError
-        ///     If the partitions now belong to another member. The transaction can then only be aborted.
+        ///     If the partitions have been reassigned to another member. The transaction must then be aborted.
         /// InvalidRequestError
-        ///     If the consumer has no group, or commits its offsets itself.
+        ///     If the consumer has no `group_id` or has auto-commit enabled.
         ///
         /// Examples
         /// --------
-        /// >>> from strandline import Cluster
-        /// >>> with Cluster() as cluster, cluster.producer(transactional_id="copy") as producer:
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster, cluster.producer(transactional_id="copy") as producer:
         /// ...     with cluster.producer() as orders:
         /// ...         _ = orders.send("orders", "order 1")
         /// ...     options = {"start": "earliest", "enable_auto_commit": False}
@@ -218,7 +223,7 @@ faces! {
             Ok(Call::new(sending, nothing))
         }
 
-        /// Abort the transaction before the end of its block. The rest of the block cannot send records.
+        /// Abort the transaction immediately. No more records can be sent inside its block.
         fn abort(&self, py) -> Call {
             let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
             let aborting = async move {

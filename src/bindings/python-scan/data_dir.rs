@@ -35,36 +35,41 @@ const MAX_COUNTED: Offset = 1_000_000;
 /// The prefix of Kafka's internal topics.
 const INTERNAL: &str = "__";
 
-/// Open the data dir of a stopped broker, or an object store with remote segments, to read topics as tables without a
-/// broker.
+/// Read topics directly from a data directory, snapshot or object store, without a broker.
 ///
-/// The data dir may be from this package or from Apache Kafka, closed cleanly or killed. After a kill the log is read
-/// up to its last complete batch, and `DataDirTopic.notes` lists what is left out. The data dir is opened read-only: no
-/// byte of it changes, and no lock file is created.
+/// A local data directory must belong to a stopped Strandline or Apache Kafka broker. It is opened
+/// read-only, and no lock file is created. After an unclean shutdown, each log is read up to its last
+/// complete batch, and `DataDirTopic.notes` describes any skipped data.
 ///
-/// From an object store, a scan reads only the segments between its start and its end, several parts at the same time.
-/// Remote segments are what the brokers have copied so far. A data dir in an object store has all that was acknowledged
-/// before this call, and its broker may go on running.
+/// Scans of an object store download only the segments they need, in parallel. With tiered storage, you
+/// see the segments uploaded so far. If the entire data directory is in the object store, you see every
+/// record acknowledged before this call, and the broker can keep running.
 ///
 /// Parameters
 /// ----------
-/// data_dir : path-like
-///     The broker's `log.dirs` or `object.store.url`: a folder, "s3://BUCKET/FOLDER", "gs://..." or "az://...". Or a
-///     snapshot: a folder, or a `.tar.zst` file.
+/// data_dir : str or path-like
+///     The broker's `log.dirs` or `object.store.url`: a directory, or an `s3://`, `gs://` or `az://`
+///     URL. Also accepts a snapshot directory or `.tar.zst` archive.
 /// cluster_id : str, optional
-///     The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
-///     restored cluster to an origin that has written nothing since.
-/// **options
-///     The options of the object store, such as `aws_endpoint`. Those in the environment apply too.
+///     Cluster to read if the object store holds segments from several. By default, a cluster takes
+///     precedence over its forks, and a restored cluster takes precedence over an original that has
+///     written nothing since.
+/// **options : str
+///     Object store options, such as `aws_endpoint`. Options are also read from the environment.
+///
+/// Returns
+/// -------
+/// DataDir
+///     A read-only handle to the stored topics.
 ///
 /// Raises
 /// ------
 /// KafkaStorageError
-///     If a broker is running on the data dir; the error has its process id.
+///     If a running broker is using the directory. The message includes its process ID.
 /// OSError
-///     If the data dir cannot be read.
+///     If the directory cannot be read.
 /// ValueError
-///     If it is not a data dir, or the object store has no segments.
+///     If the path is not a data directory, or the object store contains no segments.
 ///
 /// Examples
 /// --------
@@ -124,7 +129,7 @@ enum Logs {
     Store(StoredTopics, StoreLocation),
 }
 
-/// The data dir of a stopped broker, or an object store with remote segments; created by `open_log`.
+/// A read-only data directory, snapshot or object store, returned by `open_log`.
 ///
 /// Examples
 /// --------
@@ -180,7 +185,7 @@ impl DataDir {
         search.finish(|| self.groups(py))
     }
 
-    /// The folder, or the address of the object store.
+    /// The directory path or object store URL.
     #[getter]
     fn path(&self) -> PyResult<&Path> {
         Ok(match &**self.inner.get()? {
@@ -189,12 +194,17 @@ impl DataDir {
         })
     }
 
-    /// List the names of the topics, in order.
+    /// List the names of all topics.
     ///
     /// Parameters
     /// ----------
     /// internal : bool, default False
-    ///     Whether to include Kafka's internal topics, which begin with `__`.
+    ///     Include Kafka's internal topics, such as `__consumer_offsets`.
+    ///
+    /// Returns
+    /// -------
+    /// list of str
+    ///     The topic names, sorted.
     #[pyo3(signature = (internal=false))]
     fn topics(&self, internal: bool) -> PyResult<Vec<String>> {
         let names = match &**self.inner.get()? {
@@ -204,16 +214,22 @@ impl DataDir {
         Ok(names.into_iter().filter(|name| internal || !name.starts_with(INTERNAL)).collect())
     }
 
-    /// Open a topic: this opens its logs, and fixes their end offsets.
+    /// Open a topic for reading, up to its current end offsets.
     ///
     /// Parameters
     /// ----------
     /// name : str
+    ///     Topic name.
+    ///
+    /// Returns
+    /// -------
+    /// DataDirTopic
+    ///     A handle for scanning the topic.
     ///
     /// Raises
     /// ------
     /// UnknownTopicOrPartitionError
-    ///     If the topic has no folder here.
+    ///     If the data directory does not contain the topic.
     fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
         let name = name.as_str();
         let (dir, place, unpacked) = match &**self.inner.get()? {
@@ -264,10 +280,11 @@ enum TopicLogs {
     Store(StoreSource, StoreLocation),
 }
 
-/// A topic in the data dir of a stopped broker, or in an object store; created by `DataDir.topic`.
+/// A topic read directly from storage, returned by `DataDir.topic`.
 ///
-/// It has the partitions that this broker stored, up to the end of their logs, regardless of the state of other
-/// brokers; in an object store, the records that were copied so far.
+/// In a data directory, the topic contains only the partitions stored by that broker. Each is read to
+/// the end of its log, whether or not the records were replicated. In tiered storage, the topic
+/// contains the records uploaded so far.
 ///
 /// Examples
 /// --------
@@ -303,21 +320,23 @@ scannable!(DataDirTopic);
 
 #[pymethods]
 impl DataDirTopic {
-    /// Its name.
+    /// The topic name.
     #[getter]
     fn name(&self) -> PyResult<&str> {
         Ok(self.origin()?.1)
     }
 
-    /// The offsets of each partition: the first, and the one after the last.
+    /// The `(start, end)` offsets of each partition. The end is exclusive.
     #[getter]
     fn ranges(&self) -> PyResult<BTreeMap<i32, (Offset, Offset)>> {
         let ranges = self.source()?.bounds(false).map_err(errors::scan)?;
         Ok(ranges.into_iter().map(|range| (range.partition, (range.start, range.end))).collect())
     }
 
-    /// The number of records, without markers of transactions and aborted records. If the topic has more than a million
-    /// offsets, each counts as a record.
+    /// The number of records, excluding transaction markers and aborted records.
+    ///
+    /// For topics with more than a million offsets, this is an estimate that counts every offset as a
+    /// record.
     #[getter]
     fn record_count(&self, py: Python<'_>) -> PyResult<i64> {
         let offsets: Offset = self.ranges()?.values().map(|(start, end)| end - start).sum();
@@ -329,7 +348,7 @@ impl DataDirTopic {
         Ok(i64::try_from(count.map_err(errors::scan)?).unwrap_or(i64::MAX))
     }
 
-    /// The size of the records on disk or in the object store in bytes.
+    /// The size of the stored records, in bytes.
     #[getter]
     fn size(&self) -> PyResult<u64> {
         Ok(match self.inner.get()? {
@@ -338,7 +357,7 @@ impl DataDirTopic {
         })
     }
 
-    /// What was found damaged and is left out, in sentences; empty if there is no damage.
+    /// Descriptions of any damaged data that was skipped. Empty if the logs are intact.
     #[getter]
     fn notes(&self) -> PyResult<Vec<String>> {
         Ok(match self.inner.get()? {

@@ -6,46 +6,66 @@ macro_rules! queryable {
     ($class:ident) => {
         #[pymethods]
         impl $class {
-            /// Run SQL on topics, and return the result as a relation of DuckDB, which has `df()`, `pl()` and `fetchall()`.
+            /// Query topics with SQL. Requires DuckDB and pyarrow.
             ///
-            /// Each table that the query does not define is a topic, and `SHOW TABLES` lists them.
-            /// `latest.TOPIC` has the last record of each key, as in `Topic.latest`. A name with other characters than
-            /// letters, digits and underscores needs double quotes. This needs DuckDB and pyarrow.
+            /// Table names refer to topics, and `SHOW TABLES` lists them. `latest.TOPIC` contains the latest record
+            /// for each key as of `end`, regardless of `start`. Use double quotes around names that contain
+            /// characters other than letters, digits and underscores.
             ///
-            /// The ends of all topics are fixed before any is read. Only the columns that the query uses are decoded, and a
-            /// topic may be larger than memory. `LIMIT` stops the reading, and bounds on `partition`, `offset` and `timestamp`
-            /// narrow it.
+            /// The end offsets of all topics are captured before reading starts. Topics can be larger than memory.
+            /// Only the columns that the query uses are decoded, and `LIMIT` and filters on `partition`, `offset`
+            /// and `timestamp` are pushed down to the scan.
             ///
             /// Parameters
             /// ----------
             /// query : str
-            ///     SQL in DuckDB's dialect. Its time zone is UTC.
+            ///     Query in DuckDB's SQL dialect. The session time zone is UTC.
             /// params : list or dict, optional
-            ///     The values for `?` or for `$name` in the query. With them the query runs at once.
-            /// start, end : optional
-            ///     As in `Topic.scan`, for each topic. `latest.TOPIC` ignores `start`: it is the state at `end`.
-            /// key_format, value_format : str, default "auto"
-            ///     As in `Topic.scan`, for each topic.
-            /// partitions, columns, schema, errors : optional
-            ///     As in `Topic.scan`, for each topic.
+            ///     Values to bind to `?` or `$name` placeholders. A query with parameters runs immediately instead
+            ///     of lazily.
+            /// start : Position, optional
+            ///     Where to start in each topic: an offset, a time, or a duration before now such as `"15m"`.
+            ///     Defaults to the earliest record.
+            /// end : Position, optional
+            ///     Where to stop in each topic (exclusive). Defaults to the current end.
+            /// partitions : int or list of int, optional
+            ///     Partitions to read. Defaults to all partitions.
+            /// columns : list of str or dict of str to str, optional
+            ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
+            /// key_format : str, default "auto"
+            ///     How to decode keys: `"auto"`, `"binary"`, `"text"`, `"json"`, `"schema"`, or a numeric type such
+            ///     as `"int64"`. `"auto"` detects each topic's format from a sample.
+            /// value_format : str, default "auto"
+            ///     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
+            ///     field.
+            /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+            ///     Names and types of the value fields. Inferred from the records by default.
             /// parse_dates : bool, default False
-            ///     Whether a field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. Otherwise a query
-            ///     that compares such a field with a text warns, because it compares their letters.
-            /// **tables
-            ///     Tables by their names in the query: scans, topics, or frames of pandas, polars or pyarrow. A scan keeps its
-            ///     own options.
+            ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
+            ///     comparing such a field with a string is lexicographic and emits a warning.
+            /// errors : {"raise", "null", "column"}, default "raise"
+            ///     Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
+            /// **tables : Scan, Topic, DataFrame or pyarrow.Table
+            ///     Additional tables, available in the query under their keyword names. A `Scan` keeps its own read
+            ///     options.
+            ///
+            /// Returns
+            /// -------
+            /// duckdb.DuckDBPyRelation
+            ///     The result. Call `df()` for a pandas DataFrame, `pl()` for a polars DataFrame, or `fetchall()`
+            ///     for tuples.
             ///
             /// Raises
             /// ------
             /// UnknownTopicOrPartitionError
-            ///     If a table is no topic; the error lists similar topics.
+            ///     If a table name does not match a topic. The message suggests similar names.
             /// duckdb.Error
             ///     If the query is invalid.
             ///
             /// Examples
             /// --------
-            /// >>> from strandline import Cluster
-            /// >>> with Cluster() as cluster:
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
             /// ...     with cluster.producer() as producer:
             /// ...         for customer, amount in [("ada", 30), ("bo", 5), ("ada", 12)]:
             /// ...             _ = producer.send("orders", {"amount": amount}, key=customer)
@@ -66,30 +86,35 @@ macro_rules! queryable {
                 strandline_python_names::sql::sql.call(slf.py(), (slf, query, start, end, tables))
             }
 
-            /// Search the keys, values and headers of topics for a text, and say which groups have read each record.
+            /// Search record keys, values and headers, and report which groups have consumed each match.
             ///
-            /// Upper and lower case count as the same. Compressed records are searched too, records with schemas as JSON, and
-            /// so are the records of open and aborted transactions. Ctrl-C stops the search. A warning names the topics that
-            /// this client may not read.
+            /// The search is case-insensitive, and includes compressed records and records from open and aborted
+            /// transactions. Records with a registered schema are searched as JSON. Topics that the client is not
+            /// authorized to read are skipped with a warning. Press Ctrl-C to interrupt a search.
             ///
             /// Parameters
             /// ----------
             /// text : str or int
-            ///     An integer also finds a key that is this number in 4 or 8 bytes.
-            /// topics : str, Topic or list of those, optional
-            ///     By default all but Kafka's internal topics.
-            /// start, end : optional
-            ///     As in `Topic.scan`, for each topic.
+            ///     Text to search for. An integer also matches keys that encode it in 4 or 8 bytes.
+            /// topics : str, Topic or list of str or Topic, optional
+            ///     Topics to search. Defaults to all except internal topics.
+            /// start : Position, optional
+            ///     Where to start in each topic: an offset, a time, or a duration before now such as `"15m"`.
+            ///     Defaults to the earliest record.
+            /// end : Position, optional
+            ///     Where to stop in each topic (exclusive). Defaults to the current end.
             /// limit : int, optional
-            ///     The largest number of hits, by default 10,000. If there are more, these are the oldest, with a warning.
+            ///     Maximum number of matches, 10,000 by default. If there are more, the oldest are returned with a
+            ///     warning.
             /// progress : bool or callable, optional
-            ///     As in `Scan.to_batches`. By default, a search that takes more than a second shows how far it is in a
-            ///     terminal or a notebook.
+            ///     Pass `True` to show a tqdm progress bar, or a function to be called as
+            ///     `progress(offsets_read, total)`. By default, terminals and notebooks show progress after one
+            ///     second.
             ///
             /// Returns
             /// -------
             /// Hits
-            ///     A table with a row for each record, in the order of their timestamps.
+            ///     A table with one row per matching record, sorted by timestamp.
             ///
             /// Raises
             /// ------
@@ -98,8 +123,8 @@ macro_rules! queryable {
             ///
             /// Examples
             /// --------
-            /// >>> from strandline import Cluster
-            /// >>> with Cluster() as cluster:
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
             /// ...     with cluster.producer() as producer:
             /// ...         _ = producer.send("orders", {"id": 4711})
             /// ...     cluster.admin().alter_offsets("billing", {("orders", 0): 0})

@@ -3,78 +3,141 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
+/// Expands to the docstring entries for the options that the shorthand methods forward to `scan`.
+#[macro_export]
+macro_rules! scan_options_doc {
+    () => {
+        r#"start : Position, default "earliest"
+    Where to start: an offset, per-partition offsets, a time, or a duration before now (`"15m"`).
+end : Position, default "latest"
+    Where to stop (exclusive). Accepts the same values as `start`.
+partitions : int or list of int, optional
+    Partitions to read. Defaults to all partitions.
+columns : list of str or dict of str to str, optional
+    Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
+headers : bool, default True
+    Include the `headers` column.
+key_format : str, default "binary"
+    How to decode keys: `"binary"`, `"text"`, `"json"`, `"schema"`, `"auto"`, or a numeric type such
+    as `"int64"`.
+value_format : str, default "binary"
+    How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
+    field.
+schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+    Names and types of the value fields. Inferred from the records by default.
+parse_dates : bool, default False
+    Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+binary : {"auto", "view", "large", "small"}, default "auto"
+    Arrow layout for binary columns. `"view"` is zero-copy.
+errors : {"raise", "null", "column"}, default "raise"
+    Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
+batch_rows : int, default 65536
+    Maximum number of rows per Arrow record batch.
+limit : int, optional
+    Maximum number of rows to read.
+isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
+    Use `"read_uncommitted"` to include records from open and aborted transactions.
+read_to_end : bool, default False
+    If `end` is a time, search the entire rest of a remote topic for out-of-order records.
+tombstones : str, optional
+    Add a boolean column with this name that is `True` for records with a null value.
+strict : bool, default False
+    Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset."#
+    };
+}
+
 /// Gives a class the method `scan` and its short forms. Its method `origin` returns where the records are, and the topic's name.
 #[macro_export]
 macro_rules! scannable {
     ($class:ident) => {
         #[pymethods]
         impl $class {
-            /// Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
+            /// Lazily read a range of the topic as an Arrow table.
             ///
-            /// The columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`. `to_pyarrow`,
-            /// `to_pandas`, `to_polars` and `write_parquet` look at all records to choose the columns of JSON values; a
-            /// scan that is read batch by batch warns about fields without a column.
+            /// The range is resolved to offsets when you call this method, so records written later are not
+            /// included. The default columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`.
+            ///
+            /// For JSON values, `to_pyarrow`, `to_pandas`, `to_polars` and `write_parquet` include every field of
+            /// every record. Reading batch by batch uses a schema inferred from a sample, and warns about any
+            /// fields that it omits.
             ///
             /// Parameters
             /// ----------
             /// start : int, list, dict, datetime, timedelta, str or Committed, default "earliest"
-            ///     An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (no record with an older
-            ///     timestamp is read; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
-            ///     "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
-            /// end : like `start`, default "latest"
-            ///     The record at this position is not included; for a time, no record with this timestamp or a later one.
-            ///     Fractions of a millisecond are cut off, as they are in the timestamps of records.
-            /// partitions : list of int, optional
-            ///     By default all.
+            ///     Where to start reading:
+            ///
+            ///     - `"earliest"` or `"latest"`.
+            ///     - An offset, or a list or dict of per-partition offsets.
+            ///     - A `datetime` or ISO 8601 string, in UTC unless it has a time zone. Records with earlier
+            ///       timestamps are excluded.
+            ///     - A duration before now, as a `timedelta` or a string such as `"90s"`, `"15m"` or `"7d"`.
+            ///     - `committed(group_id)`, for a group's committed offsets. Requires a running cluster.
+            /// end : int, list, dict, datetime, timedelta, str or Committed, default "latest"
+            ///     Where to stop reading (exclusive). Accepts the same values as `start`. A time excludes all
+            ///     records with that timestamp or a later one. Times are truncated to milliseconds, like record
+            ///     timestamps.
+            /// partitions : int or list of int, optional
+            ///     Partitions to read. Defaults to all partitions.
             /// columns : list of str or dict of str to str, optional
-            ///     The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
-            ///     default all. If a field is not among the inferred ones, all records are searched for it.
-            ///     A path such as `"meta.at"` names a field within an object; a field whose name has a dot comes first.
+            ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
+            ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
+            ///     Requesting a field that is missing from the sample triggers a search of all records.
             /// headers : bool, default True
-            ///     `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
+            ///     Include the `headers` column. Disable this for operations that do not support list columns, such
+            ///     as CSV export or `drop_duplicates` in pandas.
             /// key_format : str, default "binary"
-            ///     The format of the bytes: "binary", "text", or a number as Kafka's serializers write it ("int16",
-            ///     "int32", "int64", "float32", "float64"). "json", "schema" and "auto" are as for `value_format`, in one
-            ///     column.
+            ///     How to decode keys. Accepts every `value_format` except `"debezium"`, but always produces a
+            ///     single column.
             /// value_format : str, default "binary"
-            ///     Like `key_format`, or "json": each field of the JSON objects becomes a column, which has the field's
-            ///     name; if a column of the record has that name, such as `timestamp`, it is called `value.timestamp`.
-            ///     Each value is read as it was sent: integers keep all digits, and a field with values of different
-            ///     kinds is text. "schema" is for values of a serializer with a schema registry, in Avro, Protobuf or JSON
-            ///     Schema: each field becomes a column of its type, also those that only some versions of the schema have.
-            ///     "debezium" is for changes of a database in these formats: the row after the change, with the columns
-            ///     `op` and `source_time`. "avro" and "protobuf" are other names for "schema".
-            ///     "auto" is the first of "schema", "json", "text" and "binary" that decodes all values of a sample;
-            ///     `Scan.value_format` says which.
-            /// schema : pyarrow.Schema or similar, optional
-            ///     The fields of the values and their types. By default they are inferred from about a thousand
-            ///     records at the beginning, the end and between.
+            ///     How to decode values:
+            ///
+            ///     - `"binary"` or `"text"`: raw bytes or UTF-8 strings.
+            ///     - `"int16"`, `"int32"`, `"int64"`, `"float32"` or `"float64"`: big-endian numbers, as written by
+            ///       Kafka's serializers.
+            ///     - `"json"`: one column per field. A field that clashes with a record column gets a prefix, as in
+            ///       `value.timestamp`. Integers keep full precision, and fields of mixed types become strings.
+            ///     - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
+            ///       the schema registry. Produces one column per field, across all schema versions.
+            ///     - `"debezium"`: change data capture events. Produces the row after each change, plus `op` and
+            ///       `source_time` columns.
+            ///     - `"auto"`: the first of `"schema"`, `"json"`, `"text"` and `"binary"` that decodes every
+            ///       sampled value. `Scan.value_format` reports the choice.
+            /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+            ///     Names and types of the value fields. By default, they are inferred from about 1,000 records
+            ///     sampled across the range.
             /// parse_dates : bool, default False
-            ///     Whether an inferred field of JSON becomes a date or a timestamp if all its texts are in ISO 8601. The
-            ///     timestamp is in UTC if a text has a zone.
+            ///     Parse inferred JSON fields that contain only ISO 8601 strings as dates or timestamps. If any
+            ///     string has a time zone, the column is in UTC.
             /// binary : {"auto", "view", "large", "small"}, default "auto"
-            ///     The memory layout of bytes: "view" without a copy, "large" and "small" as one contiguous buffer;
-            ///     "auto" is views through Arrow's stream interface, and large for pyarrow and pandas.
+            ///     Arrow layout for binary columns. `"view"` is zero-copy, while `"large"` and `"small"` copy into
+            ///     a contiguous buffer. `"auto"` uses views for the Arrow stream interface, and `"large"` when
+            ///     converting to pyarrow or pandas.
             /// errors : {"raise", "null", "column"}, default "raise"
-            ///     A value that cannot be decoded raises an error after the rows before it, becomes null (in a JSON
-            ///     value only the invalid field), or is reported in an additional column, `error`, with the column's
-            ///     name, the bytes, and the reason.
+            ///     How to handle a value that cannot be decoded:
+            ///
+            ///     - `"raise"`: raise an error when reading reaches that row.
+            ///     - `"null"`: replace it with null. In a JSON object, only the invalid field becomes null.
+            ///     - `"column"`: also add an `error` column with the column name, raw bytes and reason.
             /// batch_rows : int, default 65536
-            ///     The largest number of rows in one record batch.
+            ///     Maximum number of rows per Arrow record batch.
             /// limit : int, optional
-            ///     The largest number of rows in total.
+            ///     Maximum number of rows to read.
             /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
-            ///     "read_uncommitted" includes the records of open and aborted transactions.
+            ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
             /// read_to_end : bool, default False
-            ///     Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
-            ///     records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
-            ///     searches to the end.
+            ///     If `end` is a time, search the entire rest of the topic for out-of-order records. By default, a
+            ///     scan over the network stops searching after about 16 MiB and warns that rows may be missing.
             /// tombstones : str, optional
-            ///     The name of a further column, which is `True` for records without a value. Without it, their fields
-            ///     are the same as those of `{}`.
+            ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
+            ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
-            ///     Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
-            ///     the nearest end of the log.
+            ///     Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            ///
+            /// Returns
+            /// -------
+            /// Scan
+            ///     A lazy table. Read it with a method such as `to_polars`, or pass it to any Arrow-compatible
+            ///     library.
             ///
             /// Raises
             /// ------
@@ -85,8 +148,8 @@ macro_rules! scannable {
             ///
             /// Examples
             /// --------
-            /// >>> from strandline import Cluster
-            /// >>> with Cluster() as cluster:
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
             /// ...     with cluster.producer() as producer:
             /// ...         for carrier in ("UA", "AA", "UA"):
             /// ...             _ = producer.send("flights", key=carrier)
@@ -154,31 +217,32 @@ macro_rules! scannable {
                 scan::make(py, &origin, name, given)
             }
 
-            /// Read the last record of each key as a table: the state that the topic describes, now or at a moment.
+            /// Read the latest record for each key, either now or as of a given time.
             ///
-            /// In a partition the greatest offset decides, and between partitions the newest timestamp. A tombstone removes
-            /// its key, and records without a key are left out. This call reads all keys once. Its memory
-            /// grows with the number of keys, and only the records that remain are decoded.
+            /// Within a partition, the record with the highest offset wins. Across partitions, the newest timestamp
+            /// wins. Tombstones delete their key, and records without a key are skipped.
             ///
-            /// It warns if retention or compaction has removed records that the result may need.
+            /// This method reads all keys once, so memory usage grows with the number of distinct keys. Only the
+            /// latest records are decoded. It warns if retention or compaction has removed records that could
+            /// affect the result.
             ///
             /// Parameters
             /// ----------
             /// as_of : datetime, date, timedelta, str or int, optional
-            ///     Only records with a timestamp before this time count. It is as the time `end` of `scan`, and an integer is
-            ///     milliseconds since 1970.
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            ///     Consider only records with a timestamp before this time. Integers are milliseconds since the
+            ///     Unix epoch, and durations are measured back from now.
+            #[doc = $crate::scan_options_doc!()]
             ///
             /// Returns
             /// -------
             /// Scan
-            ///     If compaction replaces one of its records, reading it raises `OffsetOutOfRangeError`.
+            ///     A lazy table with one row per key. Reading it raises `OffsetOutOfRangeError` if compaction has
+            ///     since removed one of its records.
             ///
             /// Examples
             /// --------
-            /// >>> from strandline import Cluster
-            /// >>> with Cluster() as cluster:
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
             /// ...     with cluster.producer() as producer:
             /// ...         for item, value in [("tea", {"left": 5}), ("jam", {"left": 1}), ("tea", {"left": 4}), ("jam", None)]:
             /// ...             _ = producer.send("stock", value, key=item)
@@ -202,13 +266,32 @@ macro_rules! scannable {
                 strandline_python_names::latest::latest.call(slf.py(), (slf, as_of, options))
             }
 
-            /// Return the first rows of `scan`, which show themselves as a table with the types of its columns.
+            /// Preview the first rows of the topic.
+            ///
+            /// Shorthand for `scan(...).head(rows)`.
             ///
             /// Parameters
             /// ----------
             /// rows : int, default 5
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            ///     Maximum number of rows to return.
+            #[doc = $crate::scan_options_doc!()]
+            ///
+            /// Returns
+            /// -------
+            /// Preview
+            ///     A scan of those rows that displays as a table.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("flights", {"carrier": "UA", "delay": 11})
+            /// ...         _ = producer.send("flights", {"carrier": "AA", "delay": 4})
+            /// ...     cluster.topic("flights").head(1, value_format="json", columns=["offset", "delay"])
+            /// offset  delay
+            /// int64   int64
+            /// 0       11
             #[pyo3(
                 signature = (rows=5, **options),
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
@@ -224,13 +307,20 @@ macro_rules! scannable {
                 slf.call_method("scan", (), options)?.call_method1("head", (rows,))
             }
 
-            /// Return the newest rows of `scan`, as `Scan.tail` does.
+            /// Preview the most recent rows of the topic.
+            ///
+            /// Shorthand for `scan(...).tail(rows)`.
             ///
             /// Parameters
             /// ----------
             /// rows : int, default 5
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            ///     Maximum number of rows to return.
+            #[doc = $crate::scan_options_doc!()]
+            ///
+            /// Returns
+            /// -------
+            /// Preview
+            ///     A scan of those rows that displays as a table.
             #[pyo3(
                 signature = (rows=5, **options),
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
@@ -246,12 +336,34 @@ macro_rules! scannable {
                 slf.call_method("scan", (), options)?.call_method1("tail", (rows,))
             }
 
-            /// Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
+            /// Read the topic into a pandas DataFrame.
+            ///
+            /// Shorthand for `scan(...).to_pandas()`.
             ///
             /// Parameters
             /// ----------
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            #[doc = $crate::scan_options_doc!()]
+            /// progress : bool or callable, default False
+            ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            ///     `progress(offsets_read, total)` after each batch.
+            ///
+            /// Returns
+            /// -------
+            /// pandas.DataFrame
+            ///     A DataFrame with one row per record.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("flights", {"carrier": "UA", "delay": 11})
+            /// ...         _ = producer.send("flights", {"carrier": "AA", "delay": 4})
+            /// ...     df = cluster.topic("flights").to_pandas(value_format="json")
+            /// >>> df[["carrier", "delay"]]
+            ///   carrier  delay
+            /// 0      UA     11
+            /// 1      AA      4
             #[pyo3(
                 name = "to_pandas",
                 signature = (**options),
@@ -267,12 +379,32 @@ macro_rules! scannable {
                 $crate::scannable::read(slf.as_any(), "to_pandas", None, options)
             }
 
-            /// Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
+            /// Read the topic into a polars DataFrame.
+            ///
+            /// Shorthand for `scan(...).to_polars()`.
             ///
             /// Parameters
             /// ----------
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            #[doc = $crate::scan_options_doc!()]
+            /// progress : bool or callable, default False
+            ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            ///     `progress(offsets_read, total)` after each batch.
+            ///
+            /// Returns
+            /// -------
+            /// polars.DataFrame
+            ///     A DataFrame with one row per record.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("flights", {"carrier": "UA", "delay": 11})
+            /// ...         _ = producer.send("flights", {"carrier": "AA", "delay": 4})
+            /// ...     df = cluster.topic("flights").to_polars(value_format="json")
+            /// >>> df.select("carrier", "delay").rows()
+            /// [('UA', 11), ('AA', 4)]
             #[pyo3(
                 name = "to_polars",
                 signature = (**options),
@@ -288,12 +420,21 @@ macro_rules! scannable {
                 $crate::scannable::read(slf.as_any(), "to_polars", None, options)
             }
 
-            /// Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
+            /// Read the topic into a pyarrow Table.
+            ///
+            /// Shorthand for `scan(...).to_pyarrow()`.
             ///
             /// Parameters
             /// ----------
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            #[doc = $crate::scan_options_doc!()]
+            /// progress : bool or callable, default False
+            ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            ///     `progress(offsets_read, total)` after each batch.
+            ///
+            /// Returns
+            /// -------
+            /// pyarrow.Table
+            ///     A table with one row per record.
             #[pyo3(
                 name = "to_pyarrow",
                 signature = (**options),
@@ -309,14 +450,20 @@ macro_rules! scannable {
                 $crate::scannable::read(slf.as_any(), "to_pyarrow", None, options)
             }
 
-            /// Return the topic as a DuckDB relation: short for `scan(**options).to_duckdb(connection)`.
+            /// Expose the topic as a DuckDB relation.
+            ///
+            /// Shorthand for `scan(...).to_duckdb(connection)`.
             ///
             /// Parameters
             /// ----------
             /// connection : duckdb.DuckDBPyConnection, optional
-            ///     By default DuckDB's default connection.
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            ///     Connection on which to create the relation. Defaults to DuckDB's global connection.
+            #[doc = $crate::scan_options_doc!()]
+            ///
+            /// Returns
+            /// -------
+            /// duckdb.DuckDBPyRelation
+            ///     A lazy relation with one row per record.
             #[pyo3(
                 name = "to_duckdb",
                 signature = (connection=None, **options),
@@ -333,18 +480,23 @@ macro_rules! scannable {
                 $crate::scannable::read(slf.as_any(), "to_duckdb", connection, options)
             }
 
-            /// Write the topic to a Parquet file: short for `scan(**options).write_parquet(path)`.
+            /// Write the topic to a Parquet file.
+            ///
+            /// Shorthand for `scan(...).write_parquet(path)`.
             ///
             /// Parameters
             /// ----------
-            /// path : path-like
-            /// start, end, partitions, columns, headers, key_format, value_format, schema, parse_dates, binary, errors
-            ///     As in `scan`, whose other options it takes too.
+            /// path : str or path-like
+            ///     File to write.
+            #[doc = $crate::scan_options_doc!()]
+            /// progress : bool or callable, default False
+            ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
+            ///     `progress(offsets_read, total)` after each batch.
             ///
             /// Returns
             /// -------
             /// int
-            ///     The number of rows.
+            ///     The number of rows written.
             #[pyo3(
                 signature = (path, **options),
                 text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \

@@ -37,12 +37,10 @@ const STEP: Duration = Duration::from_secs(1);
 const CLOSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Each row is sent as a JSON object. Numbers keep full precision. Dates and ambiguous numbers \
+#[command(after_help = "Each row is sent as a JSON object. Numbers keep full precision. Dates and ambiguous numbers \
                         (such as 1.234) are sent as strings. gzip, zstd and zip files are decompressed automatically.\n\n\
                         Example: strandline load flights flights.csv --key carrier --keep-key\n         \
-                        strandline load orders Bestellungen.csv --encoding windows-1252 --decimal ,"
-)]
+                        strandline load orders Bestellungen.csv --encoding windows-1252 --decimal ,")]
 pub(super) struct Load {
     /// Topic to write to
     topic: String,

@@ -51,29 +51,49 @@ use shared::{Most, Shared};
 
 pub use shared::{found_offset, found_time, wanted_times, with_start};
 
-/// Reads topics, alone or with the other members of a group.
+/// A client that reads messages from topics, on its own or as part of a consumer group.
 ///
-/// Created by `Cluster.consumer` and `Client.consumer`, or with a cluster's address: `Consumer("host:9092",
-/// "flights")`. With a `group_id` the consumer shares the topics' partitions with the group, and commits the offsets of
-/// finished messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
-/// partitions of the topics. It starts at the end of the log unless there is a committed offset or
-/// `start="earliest"`.
+/// Create one with `Cluster.consumer` or `Client.consumer`, or connect directly with
+/// `Consumer("host:9092", "flights")`. It starts at the end of each partition unless there is a
+/// committed offset or you pass `start="earliest"`. Iteration waits indefinitely for new messages
+/// unless `stop_at_end` is set.
 ///
-/// Iteration waits for messages without limit, unless `stop_at_end` is set. Only one thread may use a consumer at a
-/// time, except that any thread or signal handler may call `close()`. Methods that seek, pause or return a position raise
-/// `InvalidRequestError` for a partition that is not assigned. A seek before the first assignment applies to it.
+/// With a `group_id`, the consumer shares partitions with the other group members. It commits the
+/// offsets of processed messages periodically and on `close()`, unless `enable_auto_commit=False`.
+/// Without a `group_id`, it reads all partitions that currently exist.
+///
+/// Only one thread can use a consumer at a time, but `close()` is safe to call from any thread or
+/// signal handler. Seeking, pausing or requesting the position of an unassigned partition raises
+/// `InvalidRequestError`. A seek made before the first assignment takes effect once partitions are
+/// assigned.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers : str or list of str
-///     Addresses of brokers, as in `connect`.
-/// *topics, group_id, start, stop_at_end, config, **configs
-///     As in `Cluster.consumer`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// *topics : str, Topic or list of str or Topic
+///     Topics to read. If omitted, call `subscribe` or `assign` before reading.
+/// group_id : str, optional
+///     Consumer group to join. The group divides the partitions among its members. Without a group, the
+///     consumer reads every partition and commits no offsets.
+/// start : {"earliest", "latest"}, default "latest"
+///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
+///     `auto.offset.reset`.
+/// stop_at_end : bool, default False
+///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
+///     ones.
+/// config : dict or path-like, optional
+///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
+///     path to a properties file.
+/// **configs : ConfigValue
+///     Consumer configuration as keyword arguments, with underscores instead of dots, such as
+///     `enable_auto_commit=False`.
 ///
 /// Examples
 /// --------
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster, cluster.producer() as producer:
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
 /// ...     for number in range(3):
 /// ...         _ = producer.send("numbers", str(number))
 /// ...     producer.flush()
@@ -83,26 +103,45 @@ pub use shared::{found_offset, found_time, wanted_times, with_start};
 #[pyclass(frozen, module = "strandline")]
 pub struct Consumer(Shared);
 
-/// A `Consumer` for asyncio: methods that block there are awaited here, and `async for` iterates.
+/// The asyncio version of `Consumer`.
 ///
-/// Created by `Cluster.async_consumer` and `Client.async_consumer`, or with a cluster's address. Any task may use it: a
-/// task that waits for messages yields to a task that commits or seeks. Without a group the topics' partitions are
-/// looked up by the first call that waits, or on entering `async with`.
+/// Create one with `Cluster.async_consumer` or `Client.async_consumer`, or connect directly with a
+/// broker address. Iterate with `async for`, and await the methods that block in `Consumer`. Tasks can
+/// share a consumer: one can commit or seek while another waits for messages. Without a group,
+/// partitions are discovered on entering `async with` or on the first awaited call.
 ///
-/// Cancelling a wait for messages loses none: the next wait gets them. A cancelled commit may or may not have been
-/// executed. `close()` runs to its end even if it is cancelled, and may be awaited again.
+/// Cancelling a poll never loses messages, because the next poll returns them. A cancelled commit may
+/// or may not take effect. `close()` runs to completion even if cancelled, and can be awaited again.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers, *topics, group_id, start, stop_at_end, config, **configs
-///     As in `Consumer`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// *topics : str, Topic or list of str or Topic
+///     Topics to read. If omitted, call `subscribe` or `assign` before reading.
+/// group_id : str, optional
+///     Consumer group to join. The group divides the partitions among its members. Without a group, the
+///     consumer reads every partition and commits no offsets.
+/// start : {"earliest", "latest"}, default "latest"
+///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
+///     `auto.offset.reset`.
+/// stop_at_end : bool, default False
+///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
+///     ones.
+/// config : dict or path-like, optional
+///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
+///     path to a properties file.
+/// **configs : ConfigValue
+///     Consumer configuration as keyword arguments, with underscores instead of dots, such as
+///     `enable_auto_commit=False`.
 ///
 /// Examples
 /// --------
 /// >>> import asyncio
-/// >>> from strandline import Cluster
+/// >>> import strandline as sl
 /// >>> async def main():
-/// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
+/// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
 /// ...         await asyncio.gather(*[producer.send("numbers", str(number)) for number in range(3)])
 /// ...         consumer = cluster.async_consumer("numbers", group_id="sum", start="earliest", stop_at_end=True)
 /// ...         async with consumer:
@@ -203,16 +242,24 @@ pub fn group_offsets(
 faces! {
     Shared
     waits {
-        /// Stop reading and leave the group, after `on_revoke` and the commit, as `close` does.
+        /// Unsubscribe from all topics and leave the group.
+        ///
+        /// Like `close`, this first calls `on_revoke` and, if auto-commit is enabled, commits offsets.
         fn unsubscribe(&self, py) -> Call {
             self.inner()?.unsubscribing(py)
         }
 
-        /// Return the offset of the next message that the consumer will return; waits until it is known.
+        /// Return the consumer's position in a partition, waiting until it is known.
         ///
         /// Parameters
         /// ----------
         /// partition : TopicPartition
+        ///     An assigned partition.
+        ///
+        /// Returns
+        /// -------
+        /// int
+        ///     The offset of the next message that the consumer will return.
         fn position(&self, py, partition: Named) -> Call {
             let inner = self.inner()?.clone();
             Ok(Call::new(async move { inner.position(&partition.0).await }, |py, offset| {
@@ -220,20 +267,36 @@ faces! {
             }))
         }
 
-        /// Commit offsets for the group, and wait for the broker's response.
+        /// Commit offsets for the consumer group and wait for the broker to confirm.
         ///
         /// Parameters
         /// ----------
         /// offsets : dict or Message, optional
-        ///     A dict from partition to the next offset to read (an `int` or a `CommittedOffset`), or a processed
-        ///     message. By default the offsets after all returned messages; during `process`, after those that are done.
+        ///     Either the last processed message, or a dict that maps each partition to the next offset to read
+        ///     (an `int` or `CommittedOffset`). By default, commits all messages returned so far, or only the
+        ///     completed messages during `process`.
         ///
         /// Raises
         /// ------
         /// IllegalGenerationError, UnknownMemberIdError, RebalanceInProgressError
-        ///     If the partitions now belong to another member.
+        ///     If the partitions have been reassigned to another member.
         /// InvalidRequestError
-        ///     If the consumer has no group.
+        ///     If the consumer has no `group_id`.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer() as producer:
+        /// ...         _ = producer.send("orders", "tea")
+        /// ...         _ = producer.send("orders", "jam")
+        /// ...     with cluster.consumer(
+        /// ...         "orders", group_id="billing", start="earliest", enable_auto_commit=False
+        /// ...     ) as consumer:
+        /// ...         message = next(consumer)
+        /// ...         consumer.commit(message)
+        /// ...         consumer.committed_offsets()["orders", 0].offset
+        /// 1
         #[pyo3(signature = (offsets=None))]
         fn commit(&self, py, offsets: Option<&Bound<'_, PyAny>>) -> Call {
             let inner = self.inner()?.clone();
@@ -260,12 +323,12 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition, optional
-        ///     By default the assigned partitions.
+        ///     Partitions to look up. Defaults to the assigned partitions.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to CommittedOffset
-        ///     Partitions without a committed offset are left out.
+        ///     The committed offsets. Partitions without one are omitted.
         #[pyo3(signature = (partitions=None))]
         fn committed_offsets(&self, py, partitions: Option<Partitions>) -> Call {
             let (inner, names) = (self.inner()?.clone(), partitions.map(types::names));
@@ -282,94 +345,145 @@ faces! {
             }))
         }
 
-        /// Return the offset of the first available record, by partition.
+        /// Return the offset of the first available record in each partition.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to look up.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The start offset of each partition.
         fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
-        /// Return the offset after the last record, by partition.
+        /// Return the end offset of each partition.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to look up.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The offset that follows the last record in each partition.
         fn latest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
-        /// Another name for `committed_offsets`.
+        /// Alias for `committed_offsets`.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition, optional
+        ///     Partitions to look up. Defaults to the assigned partitions.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to CommittedOffset
+        ///     The committed offsets. Partitions without one are omitted.
         #[pyo3(signature = (partitions=None))]
         fn committed(&self, py, partitions: Option<Partitions>) -> Call {
             self.committed_offsets(py, partitions)
         }
 
-        /// Another name for `earliest_offsets`.
+        /// Alias for `earliest_offsets`.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        ///     Partitions to look up.
         fn beginning_offsets(&self, py, partitions: Partitions) -> Call {
             self.earliest_offsets(py, partitions)
         }
 
-        /// Another name for `latest_offsets`.
+        /// Alias for `latest_offsets`.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        ///     Partitions to look up.
         fn end_offsets(&self, py, partitions: Partitions) -> Call {
             self.latest_offsets(py, partitions)
         }
 
-        /// Find the first record at or after a time, by partition.
+        /// Find the first record at or after a given time in each partition.
         ///
         /// Parameters
         /// ----------
         /// timestamps : dict of TopicPartition to int, datetime, date or str
-        ///     Times as in `Producer.send`.
+        ///     Time to look up in each partition. Integers are milliseconds since the Unix epoch, and strings
+        ///     are ISO 8601. Times without a time zone are treated as UTC.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to OffsetAndTimestamp
-        ///     `None` for a partition without such a record.
+        ///     The record's offset and timestamp, or `None` if the partition has no such record.
         fn offsets_for_times(&self, py, timestamps: HashMap<Named, Bound<'_, PyAny>>) -> Call {
             self.listed(wanted_times(timestamps)?, found_time)
         }
 
-        /// Leave the group and close the consumer; a second call does nothing.
+        /// Leave the group and close the consumer.
         ///
-        /// It first calls `on_revoke`, and then commits the finished messages, unless `enable_auto_commit=False`. The
-        /// last messages that were returned are finished only if the thread or task that took them closes the consumer,
-        /// and neither an exception nor a signal is being handled. Otherwise the group gets them again. During `process`
-        /// it lets the messages in work end, and commits those that are done.
+        /// Calls `on_revoke`, then commits the offsets of processed messages unless `enable_auto_commit=False`.
+        /// During `process`, it first waits for in-flight messages. Calling this method again has no effect.
+        ///
+        /// The most recently returned messages count as processed only if `close` is called by the thread or
+        /// task that received them, and not while handling an exception or signal. Otherwise, they are
+        /// redelivered to the group.
         ///
         /// Parameters
         /// ----------
-        /// timeout : float, default 25.0
-        ///     The longest time that this may take, in seconds. Supervisors kill a process after 30.
+        /// timeout : float, str or timedelta, default 25.0
+        ///     Maximum time to wait, in seconds. The default fits within the 30-second grace period that
+        ///     process supervisors commonly allow.
         #[pyo3(signature = (timeout=25.0))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> Call {
             self.inner()?.closing(py, Ending::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }
     }
     plain {
-        /// Subscribe to topics, by their names or a pattern. This replaces the previous subscription.
+        /// Subscribe to topics by name or pattern, replacing the current subscription.
         ///
-        /// With a `group_id` the group shares the partitions. `poll` and iteration call the callbacks, with lists of
-        /// `TopicPartition`, and raise their exceptions. An `AsyncConsumer` awaits callbacks that are `async`.
+        /// Rebalance callbacks receive a list of `TopicPartition`. They run during `poll` or iteration, and
+        /// their exceptions propagate to the caller. `AsyncConsumer` also accepts `async` callbacks.
         ///
         /// Parameters
         /// ----------
-        /// topics : list of str, optional
+        /// topics : str, Topic or list of str or Topic, optional
+        ///     Topics to subscribe to.
         /// pattern : str or re.Pattern, optional
-        ///     Instead of `topics`: all topics whose whole name matches, including topics that are created later, in
-        ///     the syntax of Rust's `regex`. This needs a group.
+        ///     Regular expression to use instead of `topics`, in the syntax of Rust's `regex` crate. It must
+        ///     match the entire topic name, and also applies to topics created later. Requires a `group_id`.
         /// on_assign : callable, optional
-        ///     Called after partitions were assigned.
+        ///     Called after partitions are assigned.
         /// on_revoke : callable, optional
-        ///     Called before partitions are revoked, also by `close` and `unsubscribe`: offsets can still be committed.
+        ///     Called before partitions are revoked, including by `close` and `unsubscribe`. The callback can
+        ///     still commit offsets.
         /// on_lost : callable, optional
-        ///     Called when the partitions already belong to another member; by default `on_revoke`.
+        ///     Called when partitions have already been reassigned to another member. Defaults to `on_revoke`.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If the pattern is invalid, or there is no group for it.
+        ///     If the pattern is invalid, or is used without a `group_id`.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer() as producer:
+        /// ...         _ = producer.send("orders", "tea")
+        /// ...         _ = producer.send("orders", "jam")
+        /// ...     with cluster.consumer(group_id="billing", start="earliest") as consumer:
+        /// ...         consumer.subscribe(["orders"], on_assign=print)
+        /// ...         next(consumer).value
+        /// [TopicPartition(topic='orders', partition=0)]
+        /// b'tea'
         #[pyo3(signature = (topics=None, *, pattern=None, on_assign=None, on_revoke=None, on_lost=None))]
         fn subscribe(
             &self,
@@ -384,18 +498,17 @@ faces! {
             self.subscribe_to(py, topics, pattern, Callbacks { assign: on_assign, revoke: on_revoke, lost })
         }
 
-        /// Read exactly these partitions, without group assignment.
-        ///
-        /// Partitions that are already assigned keep their positions.
+        /// Assign partitions manually, replacing the current assignment.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to read. Those that are already assigned keep their positions.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If the group assigns the partitions: call `unsubscribe` first.
+        ///     If the consumer has a group subscription. Call `unsubscribe` first.
         fn assign(&self, py, partitions: Partitions) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
@@ -407,67 +520,83 @@ faces! {
             Ok(())
         }
 
-        /// Return the subscribed topics; for a pattern, the topics that match now.
+        /// Return the subscribed topics, or the topics that currently match the subscribed pattern.
         fn subscription(&self, py) -> Vec<String> {
             Ok(self.inner()?.reader(py)?.subscription().into_iter().collect())
         }
 
-        /// Return the partitions that are assigned now.
+        /// Return the currently assigned partitions.
         fn assignment(&self, py) -> Py<PyList> {
             Ok(types::partitions(py, &self.inner()?.reader(py)?.assignment())?.unbind())
         }
 
-        /// Continue from this offset in an assigned partition.
+        /// Seek to an offset in a partition.
         ///
         /// Parameters
         /// ----------
         /// partition : TopicPartition
+        ///     An assigned partition.
         /// offset : int
+        ///     Offset of the next message to read.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer() as producer:
+        /// ...         _ = producer.send("orders", "tea")
+        /// ...         _ = producer.send("orders", "jam")
+        /// ...     with cluster.consumer("orders") as consumer:
+        /// ...         consumer.seek(("orders", 0), 1)
+        /// ...         next(consumer).value
+        /// b'jam'
         fn seek(&self, py, partition: Named, offset: Offset) -> () {
             self.inner()?.seek(py, vec![partition.0], Target::Offset(offset))
         }
 
-        /// Continue from the first available record.
+        /// Seek to the first available record.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition, optional
-        ///     By default all assigned partitions.
+        ///     Partitions to rewind. Defaults to all assigned partitions.
         #[pyo3(signature = (partitions=None))]
         fn seek_to_beginning(&self, py, partitions: Option<Partitions>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
         }
 
-        /// Continue after the last record.
+        /// Seek to the end, so that only new records are returned.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition, optional
-        ///     By default all assigned partitions.
+        ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (partitions=None))]
         fn seek_to_end(&self, py, partitions: Option<Partitions>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
         }
 
-        /// Continue from the first record at or after a time; from the end if there is none.
+        /// Seek to the first record at or after a given time, or to the end if there is none.
         ///
         /// Parameters
         /// ----------
         /// timestamp : int, datetime, date or str
-        ///     As in `Producer.send`.
+        ///     Time to seek to. Integers are milliseconds since the Unix epoch, and strings are ISO 8601. Times
+        ///     without a time zone are treated as UTC.
         /// partitions : list of TopicPartition, optional
-        ///     By default all assigned partitions.
+        ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (timestamp, partitions=None))]
         fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Partitions>) -> () {
             let timestamp = convert::timestamp(timestamp)?;
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
         }
 
-        /// Return no messages of these partitions until they are resumed.
+        /// Stop returning messages from the given partitions until they are resumed.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to pause.
         fn pause(&self, py, partitions: Partitions) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
@@ -477,11 +606,12 @@ faces! {
             Ok(())
         }
 
-        /// Return messages of these partitions again.
+        /// Resume reading from paused partitions.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to resume.
         fn resume(&self, py, partitions: Partitions) -> () {
             self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
         }
@@ -491,16 +621,17 @@ faces! {
             Ok(types::partitions(py, &self.inner()?.reader(py)?.paused())?.unbind())
         }
 
-        /// Return the number of offsets between the position and the end of a partition, as of the last fetch.
+        /// Return the consumer's lag in a partition, as of the last fetch.
         ///
         /// Parameters
         /// ----------
         /// partition : TopicPartition
+        ///     An assigned partition.
         ///
         /// Returns
         /// -------
         /// int or None
-        ///     `None` before the first fetch.
+        ///     The end offset minus the consumer's position, or `None` before the first fetch.
         fn lag(&self, py, partition: Named) -> Option<Offset> {
             let inner = self.inner()?;
             let reader = inner.reader(py)?;
@@ -529,26 +660,38 @@ faces! {
             Consumer::make(py, &source, wanted)
         }
 
-        /// Return the available messages, or wait if there are none.
+        /// Return the next batch of messages, waiting if none are available.
         ///
         /// Parameters
         /// ----------
         /// max_records : int, optional
-        ///     The largest number of messages; by default the key `max_poll_records` (500).
-        /// timeout : float or None, default 1.0
-        ///     How long to wait, in seconds; `None` waits without limit.
+        ///     Maximum number of messages to return. Defaults to the `max_poll_records` config (500).
+        /// timeout : float, str, timedelta or None, default 1.0
+        ///     Maximum time to wait, in seconds. `None` waits indefinitely.
         ///
         /// Returns
         /// -------
         /// list of Message
-        ///     Empty on timeout.
+        ///     The messages, or an empty list if the timeout expired.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If nothing is subscribed to or assigned.
+        ///     If the consumer has no subscription or assignment.
         /// NoOffsetForPartitionError
-        ///     If there is no offset to start from, and `auto_offset_reset="none"`.
+        ///     If there is no offset to start from and `auto_offset_reset="none"`.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer() as producer:
+        /// ...         _ = producer.send("orders", "tea")
+        /// ...         _ = producer.send("orders", "jam")
+        /// ...     with cluster.consumer("orders", start="earliest") as consumer:
+        /// ...         messages = consumer.poll(max_records=1, timeout=30)
+        /// >>> [message.value for message in messages]
+        /// [b'tea']
         #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
         #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
         fn poll(
@@ -599,12 +742,26 @@ faces! {
             AsyncConsumer::make(py, &source, wanted)
         }
 
-        /// Return the available messages, or wait if there are none.
+        /// Return the next batch of messages, waiting if none are available.
         ///
         /// Parameters
         /// ----------
-        /// max_records, timeout
-        ///     As in `Consumer.poll`, with the same result and errors.
+        /// max_records : int, optional
+        ///     Maximum number of messages to return. Defaults to the `max_poll_records` config (500).
+        /// timeout : float, str, timedelta or None, default 1.0
+        ///     Maximum time to wait, in seconds. `None` waits indefinitely.
+        ///
+        /// Returns
+        /// -------
+        /// list of Message
+        ///     The messages, or an empty list if the timeout expired.
+        ///
+        /// Raises
+        /// ------
+        /// InvalidRequestError
+        ///     If the consumer has no subscription or assignment.
+        /// NoOffsetForPartitionError
+        ///     If there is no offset to start from and `auto_offset_reset="none"`.
         #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
         #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
         fn poll(

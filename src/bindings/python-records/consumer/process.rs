@@ -196,45 +196,49 @@ faces! {
 
 #[pymethods]
 impl Consumer {
-    /// Process the messages in several threads, until the end, `close` or Ctrl-C.
+    /// Process messages in a thread pool, with retries and at-least-once delivery.
     ///
-    /// Messages with the same key are processed one after the other. Offsets are committed only up to the first message
-    /// that is not done, so that a crash repeats some messages and loses none. Ctrl-C, SIGTERM and `close` let the messages
-    /// in work end, and commit all that is done.
+    /// Runs until `close`, Ctrl-C or SIGTERM, or until the end of the topics if `stop_at_end` is set. On
+    /// shutdown, in-flight messages finish and completed work is committed. Offsets are never committed
+    /// past an unfinished message, so a crash can repeat messages but cannot lose them.
     ///
-    /// A message is done when `handler` returns. If it raises, the message is tried again later, and those after it in the
-    /// same order wait. After the last try the message is sent to the topic `dead_letter`; without one, the exception is
-    /// raised here after the messages in work have ended, and the next start begins with that message.
+    /// A message is complete when `handler` returns. If the handler raises an exception, the message is
+    /// retried, and later messages wait as `order` requires. After the last retry, the message is sent to
+    /// `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and re-raises the
+    /// exception, and the next run starts at the failed message.
     ///
     /// Parameters
     /// ----------
-    /// handler : function
-    ///     It gets the message. An `async def` is refused with a `TypeError`: use `AsyncConsumer.process`.
+    /// handler : callable
+    ///     Function to call with each `Message`. Passing an `async` function raises `TypeError`; use
+    ///     `AsyncConsumer.process` instead.
     /// workers : int, default 1
-    ///     The number of threads.
+    ///     Number of worker threads.
     /// order : {"key", "partition", "none"}, default "key"
-    ///     Which messages wait for each other: those with the same key, those of the same partition, or none. Messages
-    ///     without a key wait for no other.
+    ///     Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
+    ///     without a key in any order. `"partition"` processes each partition sequentially. `"none"`
+    ///     imposes no order.
     /// retries : int, default 5
-    ///     How often a failed message is tried again.
-    /// backoff : float, default 1.0
-    ///     The seconds before the second try. This doubles with each further one, up to a minute.
-    /// dead_letter : str, optional
-    ///     A topic for the messages that failed to the end. The headers `__dlq.errors.*` say where they came from, and why.
-    /// progress : bool or function, default False
-    ///     `True` shows tqdm's bar. A function is called after each message, with the numbers of messages that were
-    ///     processed and that were given up.
+    ///     Maximum number of retries for a failed message.
+    /// backoff : float, str or timedelta, default 1.0
+    ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+    /// dead_letter : str or Topic, optional
+    ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+    ///     each message's origin and error.
+    /// progress : bool or callable, default False
+    ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+    ///     after each message.
     ///
     /// Returns
     /// -------
     /// Worked
-    ///     The same two numbers, as `done` and `failed`.
+    ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     ///
     /// Examples
     /// --------
-    /// >>> from strandline import Cluster
+    /// >>> import strandline as sl
     /// >>> seen = []
-    /// >>> with Cluster() as cluster:
+    /// >>> with sl.Cluster() as cluster:
     /// ...     with cluster.producer() as producer:
     /// ...         for number in range(6):
     /// ...             _ = producer.send("numbers", str(number), key=str(number % 2))
@@ -286,18 +290,37 @@ impl Consumer {
 
 #[pymethods]
 impl AsyncConsumer {
-    /// Await `handler` with the messages, several at once, until the end.
+    /// Process messages concurrently, with retries and at-least-once delivery.
     ///
-    /// If the task that runs this is cancelled, the handlers are cancelled too, and their messages are not committed.
+    /// This is the asyncio version of `Consumer.process`, with the same retry and commit behavior.
+    /// Cancelling the calling task also cancels the running handlers, and their messages are not committed.
     ///
     /// Parameters
     /// ----------
-    /// handler : async function
-    ///     It gets the message. A plain function is called in the event loop.
+    /// handler : callable
+    ///     Coroutine function to await with each `Message`. A regular function also works, but blocks the
+    ///     event loop.
     /// workers : int, default 1
-    ///     How many messages are in work at once.
-    /// order, retries, backoff, dead_letter, progress
-    ///     As in `Consumer.process`, with the same result and errors.
+    ///     Maximum number of messages to process concurrently.
+    /// order : {"key", "partition", "none"}, default "key"
+    ///     Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
+    ///     without a key in any order. `"partition"` processes each partition sequentially. `"none"`
+    ///     imposes no order.
+    /// retries : int, default 5
+    ///     Maximum number of retries for a failed message.
+    /// backoff : float, str or timedelta, default 1.0
+    ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+    /// dead_letter : str or Topic, optional
+    ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+    ///     each message's origin and error.
+    /// progress : bool or callable, default False
+    ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+    ///     after each message.
+    ///
+    /// Returns
+    /// -------
+    /// Worked
+    ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
         signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
         text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"

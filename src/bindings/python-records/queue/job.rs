@@ -113,11 +113,13 @@ impl Drop for Held {
     }
 }
 
-/// A message of a queue: no other member of the group gets it while its lock lasts. The lock is renewed until the job is
-/// accepted, released or rejected.
+/// A `Message` delivered by a `Queue` and locked for one worker.
 ///
-/// It has all that a `Message` has. `with job:` accepts it at the end of the block, and releases it if the block raises,
-/// unless the block has decided about it.
+/// No other group member receives the job while it is locked. The lock is renewed automatically until
+/// you acknowledge the job with `accept`, `release` or `reject`.
+///
+/// A `with job:` block accepts the job on success and releases it on an exception, unless you have
+/// already acknowledged it.
 ///
 /// Examples
 /// --------
@@ -152,55 +154,59 @@ impl Job {
 
 #[pymethods]
 impl Job {
-    /// How often the group has got this message, this time included.
+    /// The number of times this message has been delivered to the group, including this delivery.
     #[getter]
     fn deliveries(&self) -> i16 {
         self.0.deliveries
     }
 
-    /// Whether the job was accepted, released or rejected.
+    /// Whether the job has been accepted, released or rejected.
     #[getter]
     fn decided(&self) -> bool {
         self.0.is_decided()
     }
 
-    /// The job is done: no member gets it again.
+    /// Mark the job as successfully processed, so that it is not redelivered.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     `False` if its lock was lost meanwhile, so that another member gets it, or has got it. That happens if this
-    ///     process could not reach the cluster for about 30 seconds.
+    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     when this process cannot reach the cluster for about 30 seconds.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If the job was released or rejected before.
+    ///     If the job has already been released or rejected.
     fn accept(&self) -> PyResult<bool> {
         self.0.decide(Decision::Accept)
     }
 
-    /// Give the job back: a member of the group gets it again, perhaps this one.
+    /// Return the job to the queue for redelivery to any member, including this one.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     As in `accept`.
+    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     when this process cannot reach the cluster for about 30 seconds.
     fn release(&self) -> PyResult<bool> {
         self.0.decide(Decision::Release)
     }
 
-    /// Give the job up: no member gets it again. If the group has a dead-letter topic, the broker copies it there.
+    /// Mark the job as permanently failed, so that it is not redelivered.
+    ///
+    /// If the group has a dead-letter topic, the broker copies the job there.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     As in `accept`.
+    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     when this process cannot reach the cluster for about 30 seconds.
     fn reject(&self) -> PyResult<bool> {
         self.0.decide(Decision::Reject)
     }
 
-    /// Renew the lock now. It is also renewed by itself, long before it ends.
+    /// Renew the lock immediately. This is rarely needed, because locks are renewed automatically.
     fn renew(&self) -> PyResult<()> {
         self.0.queue.get().queue()?.renew(self.0.id);
         Ok(())

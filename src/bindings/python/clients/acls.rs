@@ -12,11 +12,12 @@ use crate::clients::described::{done, list};
 faces! {
     AdminState
     waits {
-        /// Create ACLs. An entry that exists already is not an error.
+        /// Create access control list (ACL) entries.
         ///
         /// Parameters
         /// ----------
         /// acls : list of Acl
+        ///     Entries to create. Entries that already exist are ignored.
         ///
         /// Raises
         /// ------
@@ -28,17 +29,30 @@ faces! {
             Ok(Call::new(async move { done(admin.create_acls(&acls).await) }, nothing))
         }
 
-        /// List ACLs.
+        /// List the ACLs that match all the given filters.
         ///
         /// Parameters
         /// ----------
-        /// principal, operation, resource_type, resource_name, pattern_type, host, permission : str, optional
-        ///     The fields of `Acl`; by default any. With the pattern type `MATCH`, the entries are those that apply to the
-        ///     resource of that name, including prefixes and `*`.
+        /// principal : str, optional
+        ///     Match this principal, such as `"User:alice"`.
+        /// operation : str, optional
+        ///     Match this operation, such as `"READ"` or `"WRITE"`.
+        /// resource_type : str, optional
+        ///     Match this resource type, such as `"TOPIC"` or `"GROUP"`.
+        /// resource_name : str, optional
+        ///     Match this resource name.
+        /// pattern_type : str, optional
+        ///     Match this pattern type: `"LITERAL"` or `"PREFIXED"`. `"MATCH"` selects every ACL that applies
+        ///     to `resource_name`, including prefix and wildcard ACLs.
+        /// host : str, optional
+        ///     Match this client address.
+        /// permission : str, optional
+        ///     Match this permission: `"ALLOW"` or `"DENY"`.
         ///
         /// Returns
         /// -------
         /// list of Acl
+        ///     The matching ACLs, or all ACLs if no filter is given.
         ///
         /// Raises
         /// ------
@@ -67,16 +81,30 @@ faces! {
             }))
         }
 
-        /// Delete ACLs and return them.
+        /// Delete the ACLs that match all the given filters. At least one filter is required.
         ///
         /// Parameters
         /// ----------
-        /// principal, operation, resource_type, resource_name, pattern_type, host, permission : str, optional
-        ///     As in `describe_acls`; at least one of them.
+        /// principal : str, optional
+        ///     Match this principal, such as `"User:alice"`.
+        /// operation : str, optional
+        ///     Match this operation, such as `"READ"` or `"WRITE"`.
+        /// resource_type : str, optional
+        ///     Match this resource type, such as `"TOPIC"` or `"GROUP"`.
+        /// resource_name : str, optional
+        ///     Match this resource name.
+        /// pattern_type : str, optional
+        ///     Match this pattern type: `"LITERAL"` or `"PREFIXED"`. `"MATCH"` selects every ACL that applies
+        ///     to `resource_name`, including prefix and wildcard ACLs.
+        /// host : str, optional
+        ///     Match this client address.
+        /// permission : str, optional
+        ///     Match this permission: `"ALLOW"` or `"DENY"`.
         ///
         /// Returns
         /// -------
         /// list of Acl
+        ///     The deleted ACLs.
         ///
         /// Raises
         /// ------

@@ -20,21 +20,30 @@ use strandline_python_source::{Reduced, Source, reduced};
 use crate::clients::described::{all, cluster, configs, description, done, group, list, log_dirs, transaction};
 use crate::clients::new_topics::create_topics;
 
-/// Manages a cluster: topics and partitions, configs, groups and their offsets.
+/// A client for managing topics, partitions, configs, groups, offsets and security.
 ///
-/// Created by `Cluster.admin` and `Client.admin`, or with a cluster's address: `Admin("host:9092")`. A call waits up to
-/// `default_api_timeout_ms` (a minute). A call on several topics, groups or partitions processes all of them, and then
-/// raises the first error: `UnknownTopicOrPartitionError` for a missing topic or partition.
+/// Create one with `Cluster.admin` or `Client.admin`, or connect directly with `Admin("host:9092")`.
+/// Calls time out after `default_api_timeout_ms` (one minute by default).
+///
+/// A call that covers multiple topics, groups or partitions attempts all of them before raising the
+/// first error. A missing topic or partition raises `UnknownTopicOrPartitionError`.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers, config, **configs
-///     As in `connect`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// config : dict or path-like, optional
+///     Client configuration, as a dict of Kafka config names (`{"client.id": "billing"}`) or the path
+///     to a properties file.
+/// **configs : ConfigValue
+///     Client configuration as keyword arguments, with underscores instead of dots, such as
+///     `client_id="billing"`.
 ///
 /// Examples
 /// --------
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster:
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster:
 /// ...     admin = cluster.admin()
 /// ...     _ = admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
 /// ...     admin.describe_configs(topic="flights")["retention.ms"].value
@@ -42,23 +51,30 @@ use crate::clients::new_topics::create_topics;
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Admin(pub(crate) AdminState);
 
-/// An `Admin` for asyncio: the same calls, each to be awaited.
+/// The asyncio version of `Admin`.
 ///
-/// Created by `Cluster.async_admin` and `Client.async_admin`, or with a cluster's address. If the wait for a call is
-/// cancelled, the broker may or may not have executed it, as with a lost response. The properties of a `Topic` block:
-/// use this class instead.
+/// Create one with `Cluster.async_admin` or `Client.async_admin`, or connect directly with a broker
+/// address. In asyncio code, prefer this class to the properties of `Topic`, which block. A cancelled
+/// call may or may not take effect on the broker.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers, config, **configs
-///     As in `connect`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
+/// config : dict or path-like, optional
+///     Client configuration, as a dict of Kafka config names (`{"client.id": "billing"}`) or the path
+///     to a properties file.
+/// **configs : ConfigValue
+///     Client configuration as keyword arguments, with underscores instead of dots, such as
+///     `client_id="billing"`.
 ///
 /// Examples
 /// --------
 /// >>> import asyncio
-/// >>> from strandline import Cluster
+/// >>> import strandline as sl
 /// >>> async def main():
-/// ...     async with Cluster() as cluster, cluster.async_admin() as admin:
+/// ...     async with sl.Cluster() as cluster, cluster.async_admin() as admin:
 /// ...         _ = await admin.create_topic("flights", num_partitions=4, retention_ms=60_000)
 /// ...         configs = await admin.describe_configs(topic="flights")
 /// ...         return configs["retention.ms"].value
@@ -97,12 +113,41 @@ impl AsyncAdmin {
 faces! {
     AdminState
     waits {
-        /// Create a topic and return it.
+        /// Create a topic.
         ///
         /// Parameters
         /// ----------
-        /// name, num_partitions, replication_factor, config, exist_ok, partitions, **configs
-        ///     As in `Cluster.create_topic`.
+        /// name : str
+        ///     Topic name.
+        /// num_partitions : int, default 1
+        ///     Number of partitions.
+        /// replication_factor : int, optional
+        ///     Number of replicas per partition. Defaults to the broker's `default.replication.factor`.
+        /// config : dict or path-like, optional
+        ///     Topic configuration, as a dict of Kafka config names (`{"retention.ms": 60_000}`) or the path to
+        ///     a properties file.
+        /// exist_ok : bool, default False
+        ///     Return an existing topic instead of raising an error. Its partition count and configuration are
+        ///     neither checked nor changed.
+        /// partitions : int, optional
+        ///     Alias for `num_partitions`.
+        /// **configs : ConfigValue
+        ///     Topic configuration as keyword arguments, with underscores instead of dots, such as
+        ///     `retention_ms=60_000`.
+        ///
+        /// Returns
+        /// -------
+        /// Topic
+        ///     A handle to the topic.
+        ///
+        /// Raises
+        /// ------
+        /// TopicAlreadyExistsError
+        ///     If the topic already exists and `exist_ok` is false.
+        /// InvalidTopicError
+        ///     If the name is invalid.
+        /// InvalidConfigError
+        ///     If a config name is unknown or its value is invalid.
         #[pyo3(signature = (
             name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs
         ))]
@@ -122,14 +167,28 @@ faces! {
             create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)
         }
 
-        /// Create topics and return them.
+        /// Create multiple topics with the same configuration.
         ///
         /// Parameters
         /// ----------
         /// topics : dict of str to int, or list of str
-        ///     The number of partitions of each topic, by its name. Those in a list have one partition.
-        /// replication_factor, config, exist_ok, **configs
-        ///     For all of these topics, as in `Cluster.create_topic`.
+        ///     Topic names mapped to partition counts. A list of names creates single-partition topics.
+        /// replication_factor : int, optional
+        ///     Number of replicas per partition. Defaults to the broker's `default.replication.factor`.
+        /// config : dict or path-like, optional
+        ///     Topic configuration, as a dict of Kafka config names (`{"retention.ms": 60_000}`) or the path to
+        ///     a properties file.
+        /// exist_ok : bool, default False
+        ///     Return an existing topic instead of raising an error. Its partition count and configuration are
+        ///     neither checked nor changed.
+        /// **configs : ConfigValue
+        ///     Topic configuration as keyword arguments, with underscores instead of dots, such as
+        ///     `retention_ms=60_000`.
+        ///
+        /// Returns
+        /// -------
+        /// list of Topic
+        ///     A handle to each topic.
         #[pyo3(signature = (topics, replication_factor=None, config=None, *, exist_ok=false, **configs))]
         fn create_topics(
             &self,
@@ -144,31 +203,38 @@ faces! {
             create_topics(self.source()?, topics, replication_factor, configs, exist_ok, false)
         }
 
-        /// Delete a topic with all its records.
+        /// Delete a topic and all its records.
         ///
         /// Parameters
         /// ----------
-        /// name : str
+        /// name : str or Topic
+        ///     Topic to delete.
         fn delete_topic(&self, py, #[pyo3(from_py_with = arg::topic_name)] name: String) -> Call {
             self.delete_topics(py, vec![name])
         }
 
-        /// Delete topics with all their records.
+        /// Delete multiple topics and all their records.
         ///
         /// Parameters
         /// ----------
-        /// names : str or list of str
+        /// names : str, Topic or list of str or Topic
+        ///     Topics to delete.
         fn delete_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_topics(&names).await) }, nothing))
         }
 
-        /// List the names of all topics, in order.
+        /// List the names of all topics.
         ///
         /// Parameters
         /// ----------
         /// internal : bool, default False
-        ///     Whether to include Kafka's internal topics.
+        ///     Include Kafka's internal topics, such as `__consumer_offsets`.
+        ///
+        /// Returns
+        /// -------
+        /// list of str
+        ///     The topic names, sorted.
         #[pyo3(signature = (internal=false))]
         fn list_topics(&self, py, internal: bool) -> Call {
             let admin = self.source()?.asker()?;
@@ -181,12 +247,13 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// names : str or list of str, optional
-        ///     By default all topics except Kafka's internal topics.
+        /// names : str, Topic or list of str or Topic, optional
+        ///     Topics to describe. Defaults to all except internal topics.
         ///
         /// Returns
         /// -------
         /// list of TopicDescription
+        ///     Each topic's partitions, leaders and replicas.
         #[pyo3(signature = (names=None))]
         fn describe_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
@@ -199,20 +266,24 @@ faces! {
             Ok(Call::new(asking, |py, found| list(py, &found, |topic| description(py, topic))))
         }
 
-        /// Increase the number of partitions of a topic. Keys may map to other partitions from then on.
+        /// Increase a topic's partition count.
+        ///
+        /// Existing records stay where they are, but new records with the same key may go to a different
+        /// partition.
         ///
         /// Parameters
         /// ----------
         /// topic : str or Topic
+        ///     Topic to add partitions to.
         /// num_partitions : int
-        ///     The new number of partitions.
+        ///     New total number of partitions.
         /// total : int, optional
-        ///     Another name for `num_partitions`.
+        ///     Alias for `num_partitions`.
         ///
         /// Raises
         /// ------
         /// InvalidPartitionsError
-        ///     If the topic already has as many partitions.
+        ///     If the topic already has at least that many partitions.
         #[pyo3(signature = (topic, num_partitions=None, *, total=None))]
         fn create_partitions(
             &self,
@@ -226,21 +297,29 @@ faces! {
             Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)], false).await) }, nothing))
         }
 
-        /// Describe the configs of a topic, a consumer group, a broker, or the defaults of all brokers.
+        /// Return the configuration of a topic, group or broker.
+        ///
+        /// Specify exactly one of `topic`, `group_id`, `broker` and `all_brokers`.
         ///
         /// Parameters
         /// ----------
-        /// topic, group_id, broker, all_brokers : str, str, int or bool
-        ///     One of them: a topic's name, a group's id, a broker's node id, or `True` for the defaults of all brokers.
+        /// topic : str or Topic, optional
+        ///     Topic to describe.
+        /// group_id : str, optional
+        ///     Group to describe.
+        /// broker : int, optional
+        ///     Node ID of the broker to describe.
+        /// all_brokers : bool, default False
+        ///     Describe the cluster-wide broker defaults.
         /// documentation : bool, default False
-        ///     Whether to include the broker's description of each config.
+        ///     Include the broker's documentation for each config.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
         /// dict of str to ConfigEntry
-        ///     By Kafka's names, such as `retention.ms`.
+        ///     The configs, keyed by name, such as `"retention.ms"`.
         #[pyo3(signature = (*, topic=None, group_id=None, broker=None, all_brokers=false, documentation=false, group=None))]
         fn describe_configs(
             &self,
@@ -260,29 +339,49 @@ faces! {
             }))
         }
 
-        /// Change configs of a topic, a consumer group, a broker or all brokers; configs that are not named keep their values.
+        /// Update the configuration of a topic, group or broker.
+        ///
+        /// Specify exactly one of `topic`, `group_id`, `broker` and `all_brokers`. Configs that you do not
+        /// mention are left unchanged.
         ///
         /// Parameters
         /// ----------
-        /// topic, group_id, broker, all_brokers
-        ///     One of them, as in `describe_configs`.
+        /// topic : str or Topic, optional
+        ///     Topic to update.
+        /// group_id : str, optional
+        ///     Group to update.
+        /// broker : int, optional
+        ///     Node ID of the broker to update.
+        /// all_brokers : bool, default False
+        ///     Update the cluster-wide broker defaults.
         /// set : dict, optional
-        ///     The new values, by Kafka's names.
-        /// delete : list of str, optional
-        ///     The configs to reset to their defaults.
-        /// append, subtract : dict, optional
-        ///     Values to add to, or to remove from, configs that are lists.
+        ///     New values, keyed by Kafka config name.
+        /// delete : str or list of str, optional
+        ///     Configs to reset to their defaults.
+        /// append : dict, optional
+        ///     Items to add to list-valued configs, such as `{"cleanup.policy": "compact"}`.
+        /// subtract : dict, optional
+        ///     Items to remove from list-valued configs.
         /// dry_run : bool, default False
-        ///     Whether the broker only checks the change.
+        ///     Validate the change without applying it.
         /// validate_only : bool, optional
-        ///     Another name for `dry_run`.
+        ///     Alias for `dry_run`.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
         /// InvalidConfigError
-        ///     If a key is unknown or a value is invalid.
+        ///     If a config name is unknown or its value is invalid.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     topic = cluster.create_topic("orders")
+        /// ...     cluster.admin().alter_configs(topic="orders", set={"retention.ms": 60_000})
+        /// ...     topic.configs()["retention.ms"].value
+        /// '60000'
         #[pyo3(signature = (
             *, topic=None, group_id=None, broker=None, all_brokers=false, set=None, delete=None, append=None,
             subtract=None, dry_run=None, validate_only=None, group=None
@@ -322,6 +421,7 @@ faces! {
         /// Returns
         /// -------
         /// list of GroupListing
+        ///     Each group's ID, type and state.
         fn list_groups(&self, py) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.list_groups().await }, |py, found| {
@@ -337,10 +437,12 @@ faces! {
         /// Parameters
         /// ----------
         /// groups : str or list of str
+        ///     IDs of the groups to describe.
         ///
         /// Returns
         /// -------
         /// list of GroupDescription
+        ///     Each group's state, members and partition assignments.
         fn describe_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.describe_groups(&groups).await) }, |py, found| {
@@ -348,33 +450,36 @@ faces! {
             }))
         }
 
-        /// Delete groups with their offsets.
+        /// Delete groups and their committed offsets.
         ///
         /// Parameters
         /// ----------
         /// groups : str or list of str
+        ///     IDs of the groups to delete.
         ///
         /// Raises
         /// ------
         /// NonEmptyGroupError
-        ///     If a group has members.
+        ///     If a group has active members.
         /// GroupIdNotFoundError
-        ///     If there is no such group.
+        ///     If a group does not exist.
         fn delete_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_groups(&groups).await) }, nothing))
         }
 
-        /// List the transactional ids.
+        /// List transactional IDs.
         ///
         /// Parameters
         /// ----------
-        /// states : list of str, optional
-        ///     Only those in these states, such as `Ongoing` (a transaction is open), `Empty` or `CompleteCommit`.
+        /// states : str or list of str, optional
+        ///     Include only these states, such as `"Ongoing"` (an open transaction), `"Empty"` or
+        ///     `"CompleteCommit"`.
         ///
         /// Returns
         /// -------
         /// list of TransactionListing
+        ///     Each transactional ID with its state and producer ID.
         #[pyo3(signature = (states=None))]
         fn list_transactions(&self, py, #[pyo3(from_py_with = arg::states)] states: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
@@ -384,20 +489,22 @@ faces! {
             }))
         }
 
-        /// Describe the last transaction of each transactional id.
+        /// Describe the most recent transaction for each transactional ID.
         ///
         /// Parameters
         /// ----------
-        /// ids : list of str
+        /// ids : str or list of str
+        ///     Transactional IDs to describe.
         ///
         /// Returns
         /// -------
         /// list of TransactionDescription
+        ///     Each transaction's state, producer and partitions.
         ///
         /// Raises
         /// ------
         /// TransactionalIdNotFoundError
-        ///     If there is no such id.
+        ///     If an ID does not exist.
         fn describe_transactions(&self, py, #[pyo3(from_py_with = arg::ids)] ids: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.describe_transactions(&ids).await) }, |py, found| {
@@ -405,11 +512,12 @@ faces! {
             }))
         }
 
-        /// Abort the open transaction of a transactional id. Its producer can write no more.
+        /// Abort an open transaction and fence its producer.
         ///
         /// Parameters
         /// ----------
         /// id : str
+        ///     Transactional ID of the producer.
         ///
         /// Returns
         /// -------
@@ -419,7 +527,7 @@ faces! {
         /// Raises
         /// ------
         /// TransactionalIdNotFoundError
-        ///     If there is no such id.
+        ///     If the ID does not exist.
         fn abort_transaction(&self, py, id: String) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.abort_transaction(&id).await }, |py, was_open| {
@@ -427,17 +535,19 @@ faces! {
             }))
         }
 
-        /// Return the offsets that a group has committed.
+        /// Return a group's committed offsets.
         ///
         /// Parameters
         /// ----------
         /// group_id : str
+        ///     Group ID.
         /// partitions : list of TopicPartition, optional
-        ///     By default all.
+        ///     Partitions to look up. Defaults to all partitions with a committed offset.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to CommittedOffset
+        ///     The next offset that the group will read in each partition.
         #[pyo3(signature = (group_id, partitions=None))]
         fn committed_offsets(&self, py, group_id: String, partitions: Option<Partitions>) -> Call {
             let partitions = partitions.map(types::names);
@@ -448,25 +558,36 @@ faces! {
             }))
         }
 
-        /// Another name for `committed_offsets`.
+        /// Alias for `committed_offsets`.
+        ///
+        /// Parameters
+        /// ----------
+        /// group_id : str
+        ///     Group ID.
+        /// partitions : list of TopicPartition, optional
+        ///     Partitions to look up. Defaults to all partitions with a committed offset.
+        /// group : str, optional
+        ///     Alias for `group_id`.
         #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
         fn list_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
             self.committed_offsets(py, either!(required group_id, group)?, partitions)
         }
 
-        /// Set the committed offsets of a group, which must have no members.
+        /// Set the committed offsets of an inactive group.
         ///
         /// Parameters
         /// ----------
         /// group_id : str
+        ///     Group ID.
         /// offsets : dict of TopicPartition to int or CommittedOffset
+        ///     Next offset to read in each partition.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
         /// UnknownMemberIdError
-        ///     If the group has members.
+        ///     If the group has active members.
         #[pyo3(signature = (group_id=None, offsets=None, *, group=None))]
         fn alter_offsets(
             &self,
@@ -481,19 +602,21 @@ faces! {
             Ok(Call::new(async move { admin.alter_group_offsets(&group, &offsets).await }, nothing))
         }
 
-        /// Delete a group's committed offsets for these partitions.
+        /// Delete a group's committed offsets for the given partitions.
         ///
         /// Parameters
         /// ----------
         /// group_id : str
+        ///     Group ID.
         /// partitions : list of TopicPartition
+        ///     Partitions whose offsets to delete.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
         /// GroupSubscribedToTopicError
-        ///     If a member is subscribed to one of their topics.
+        ///     If a group member is subscribed to one of the topics.
         #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
         fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
             let group = either!(required group_id, group)?;
@@ -502,26 +625,28 @@ faces! {
             Ok(Call::new(async move { done(admin.delete_group_offsets(&group, &partitions).await) }, nothing))
         }
 
-        /// Describe the cluster: its id and its brokers.
+        /// Describe the cluster.
         ///
         /// Returns
         /// -------
         /// ClusterDescription
+        ///     The cluster ID, controller and brokers.
         fn describe_cluster(&self, py) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.describe_cluster().await }, |py, found| cluster(py, &found)))
         }
 
-        /// Describe the log directories of brokers.
+        /// Describe the brokers' log directories.
         ///
         /// Parameters
         /// ----------
-        /// brokers : list of int, optional
-        ///     Node ids; by default all.
+        /// brokers : int or list of int, optional
+        ///     Node IDs of the brokers to query. Defaults to all brokers.
         ///
         /// Returns
         /// -------
         /// list of LogDir
+        ///     Each directory's disk usage and replica sizes.
         #[pyo3(signature = (brokers=None))]
         fn describe_log_dirs(&self, py, #[pyo3(from_py_with = arg::brokers)] brokers: Option<Vec<NodeId>>) -> Call {
             let admin = self.source()?.asker()?;

@@ -110,31 +110,34 @@ fn plan(py: Python<'_>, report: &Report) -> PyResult<Py<PyAny>> {
 faces! {
     AdminState
     waits {
-        /// Move replicas until the brokers have about the same bytes, replicas and leaders, and wait for that.
+        /// Spread data, replicas and leaders evenly across brokers, and wait for completion.
         ///
-        /// Replication factors and the spread over racks stay. Brokers that are down or cordoned are left out, with their
-        /// partitions. If the call is interrupted, the moves that it has started go on, and the next call continues.
+        /// Replication factors and rack distribution are preserved. Brokers that are down or cordoned are
+        /// skipped, along with their partitions. If the call is interrupted, moves in progress continue in the
+        /// background. Call it again to resume.
         ///
         /// Parameters
         /// ----------
         /// dry_run : bool, default False
-        ///     Whether to return the plan, and change nothing.
+        ///     Return the plan without applying it.
         /// throttle : int or str, optional
-        ///     The limit for moves at each broker, in bytes per second. It is removed at the end.
+        ///     Limit reassignment traffic to this many bytes per second per broker, such as `"50MB"`. The
+        ///     throttle is removed when the moves complete.
         /// timeout : float, str or timedelta, optional
-        ///     In seconds; by default there is no limit.
+        ///     Maximum time to wait, in seconds. By default, there is no limit.
         /// progress : bool or callable, optional
-        ///     `True` shows tqdm's bar. A function gets a `MoveProgress` whenever that changes, on another thread; an
-        ///     exception in it interrupts the call.
+        ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
+        ///     The function runs on another thread, and an exception in it interrupts the call.
         ///
         /// Returns
         /// -------
         /// MovePlan
+        ///     The replica moves, and each broker's load before and after them.
         ///
         /// Raises
         /// ------
         /// RequestTimedOutError
-        ///     After `timeout`.
+        ///     If the timeout expires.
         ///
         /// Examples
         /// --------
@@ -158,33 +161,44 @@ faces! {
             Ok(moving.call(|options| async move { admin.balance(&options).await.map_err(errors::client) }))
         }
 
-        /// Move all replicas of brokers to the others, and wait for that.
+        /// Move all replicas off the given brokers, and wait for completion.
         ///
-        /// The brokers may be down. Those that run are cordoned first (`cordoned.log.dirs`), so they get no new replicas.
-        /// Afterwards a broker can be stopped, and removed with `unregister`.
+        /// Running brokers are cordoned first (`cordoned.log.dirs`), so that they receive no new replicas. Once
+        /// a broker is drained, you can stop it and remove it with `unregister`.
         ///
         /// Parameters
         /// ----------
         /// brokers : int or list of int
-        ///     Node ids.
+        ///     Node IDs of the brokers to drain. They do not have to be running.
         /// keep_vote : bool, default False
-        ///     Whether a broker stays a voter of the metadata quorum. Otherwise it loses its vote at the end, if a majority of
-        ///     the other voters runs.
-        /// dry_run, throttle, timeout, progress
-        ///     As in `balance`.
+        ///     Keep the brokers as voters in the metadata quorum. By default, they are removed from the quorum
+        ///     after draining, provided that a majority of the other voters is running.
+        /// dry_run : bool, default False
+        ///     Return the plan without applying it.
+        /// throttle : int or str, optional
+        ///     Limit reassignment traffic to this many bytes per second per broker, such as `"50MB"`. The
+        ///     throttle is removed when the moves complete.
+        /// timeout : float, str or timedelta, optional
+        ///     Maximum time to wait, in seconds. By default, there is no limit.
+        /// progress : bool or callable, optional
+        ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
+        ///     The function runs on another thread, and an exception in it interrupts the call.
         ///
         /// Returns
         /// -------
         /// MovePlan
+        ///     The replica moves, and each broker's load before and after them.
         ///
         /// Raises
         /// ------
+        /// RequestTimedOutError
+        ///     If the timeout expires.
         /// InvalidReplicationFactorError
-        ///     If a partition has more replicas than brokers remain.
+        ///     If too few brokers would remain for a partition's replication factor.
         /// LeaderNotAvailableError
         ///     If a partition has no leader to copy from.
         /// BrokerIdNotRegisteredError
-        ///     If there is no such broker.
+        ///     If a broker does not exist.
         #[pyo3(signature = (brokers, *, keep_vote=false, dry_run=false, throttle=None, timeout=None, progress=None))]
         fn drain(
             &self,
@@ -202,23 +216,35 @@ faces! {
             }))
         }
 
-        /// Move partitions to the given brokers, and wait until no move is in progress.
+        /// Reassign partitions to the given brokers, and wait for all reassignments to complete.
         ///
         /// Parameters
         /// ----------
         /// targets : dict of TopicPartition to list of int
-        ///     The new replicas, with the preferred leader first. Another number of them changes the replication factor.
-        /// dry_run, throttle, timeout, progress
-        ///     As in `balance`.
+        ///     New replicas for each partition, with the preferred leader first. The length of the list sets
+        ///     the replication factor.
+        /// dry_run : bool, default False
+        ///     Return the plan without applying it.
+        /// throttle : int or str, optional
+        ///     Limit reassignment traffic to this many bytes per second per broker, such as `"50MB"`. The
+        ///     throttle is removed when the moves complete.
+        /// timeout : float, str or timedelta, optional
+        ///     Maximum time to wait, in seconds. By default, there is no limit.
+        /// progress : bool or callable, optional
+        ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
+        ///     The function runs on another thread, and an exception in it interrupts the call.
         ///
         /// Returns
         /// -------
         /// MovePlan
+        ///     The replica moves, and each broker's load before and after them.
         ///
         /// Raises
         /// ------
+        /// RequestTimedOutError
+        ///     If the timeout expires.
         /// InvalidReplicaAssignmentError
-        ///     If a broker is unknown, cordoned or named twice.
+        ///     If a broker is unknown, cordoned or listed twice.
         #[pyo3(signature = (targets, *, dry_run=false, throttle=None, timeout=None, progress=None))]
         fn reassign(
             &self,
@@ -234,30 +260,32 @@ faces! {
             Ok(moving.call(|options| async move { admin.reassign(&targets, &options).await.map_err(errors::client) }))
         }
 
-        /// Start or cancel moves of partitions, without waiting for them.
+        /// Start or cancel partition reassignments without waiting for them.
         ///
         /// Parameters
         /// ----------
         /// targets : dict of TopicPartition to list of int or None
-        ///     The new replicas, with the preferred leader first. `None` cancels a move.
+        ///     New replicas for each partition, with the preferred leader first. `None` cancels the partition's
+        ///     reassignment.
         ///
         /// Raises
         /// ------
         /// InvalidReplicaAssignmentError
-        ///     If a broker is unknown, cordoned or named twice.
+        ///     If a broker is unknown, cordoned or listed twice.
         /// NoReassignmentInProgressError
-        ///     If there is no move to cancel.
+        ///     If there is no reassignment to cancel.
         fn alter_partition_reassignments(&self, py, targets: HashMap<Named, Option<Vec<NodeId>>>) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.alter_reassignments(&targets).await) }, nothing))
         }
 
-        /// List the partitions that are being moved.
+        /// List the partition reassignments in progress.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to Reassignment
+        ///     The replicas being added to and removed from each partition.
         fn list_partition_reassignments(&self, py) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.list_reassignments(None).await }, |py, moving| {
@@ -269,21 +297,21 @@ faces! {
             }))
         }
 
-        /// Remove a stopped node from the cluster: its registration as a broker, and as a controller.
+        /// Remove a stopped node's broker and controller registrations from the cluster.
         ///
         /// Parameters
         /// ----------
         /// broker : int
-        ///     Its node id.
+        ///     ID of the node to remove.
         /// node : int, optional
-        ///     Another name for `broker`.
+        ///     Alias for `broker`.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If the node runs, has replicas, or is a voter.
+        ///     If the node is running, hosts replicas or is a voter.
         /// BrokerIdNotRegisteredError
-        ///     If there is no such node.
+        ///     If the node does not exist.
         #[pyo3(signature = (broker=None, *, node=None))]
         fn unregister(&self, py, broker: Option<NodeId>, node: Option<NodeId>) -> Call {
             let node = either!(required broker, node)?;

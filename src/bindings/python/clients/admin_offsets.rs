@@ -31,33 +31,51 @@ impl AdminState {
 faces! {
     AdminState
     waits {
-        /// Return the offset of the first available record, by partition.
+        /// Return the offset of the first available record in each partition.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to look up.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The start offset of each partition.
         fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
-        /// Return the offset after the last record, by partition.
+        /// Return the end offset of each partition.
         ///
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
+        ///     Partitions to look up.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The offset that follows the last record in each partition.
         fn latest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
-        /// Count the records between two offsets, by partition.
+        /// Count the records in an offset range of each partition.
         ///
-        /// Markers of transactions, aborted records and records that compaction removed do not count. In a range of more
-        /// than 100,000 offsets, and if a leader does not answer within two seconds, each offset counts as a record.
+        /// The count excludes transaction markers, aborted records and records removed by compaction. If a
+        /// range spans more than 100,000 offsets, or its leader does not respond within two seconds, the result
+        /// is an estimate that counts every offset as a record.
         ///
         /// Parameters
         /// ----------
         /// ranges : dict of TopicPartition to (int, int)
-        ///     The first offset, and the one after the last.
+        ///     The `(start, end)` offsets for each partition. The end is exclusive.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The number of records in each range.
         fn count_records(&self, py, ranges: HashMap<Named, (Offset, Offset)>) -> Call {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
             let admin = self.source()?.asker()?;
@@ -71,27 +89,28 @@ faces! {
             }))
         }
 
-        /// Find the first record at or after a time, by partition.
+        /// Find the first record at or after a given time in each partition.
         ///
         /// Parameters
         /// ----------
         /// timestamps : dict of TopicPartition to int, datetime, date or str
-        ///     Times as in `Producer.send`.
+        ///     Time to look up in each partition. Integers are milliseconds since the Unix epoch, and strings
+        ///     are ISO 8601. Times without a time zone are treated as UTC.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to OffsetAndTimestamp
-        ///     `None` for a partition without such a record.
+        ///     The record's offset and timestamp, or `None` if the partition has no such record.
         fn offsets_for_times(&self, py, timestamps: HashMap<Named, Bound<'_, PyAny>>) -> Call {
             self.listed(wanted_times(timestamps)?, found_time)
         }
 
-        /// Delete the records before an offset, by partition.
+        /// Delete all records before a given offset in each partition.
         ///
         /// Parameters
         /// ----------
         /// before : dict of TopicPartition to int
-        ///     The first offset to keep; -1 deletes all records.
+        ///     First offset to keep in each partition, or -1 to delete all records.
         ///
         /// Returns
         /// -------

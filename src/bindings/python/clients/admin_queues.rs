@@ -14,22 +14,24 @@ use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 faces! {
     AdminState
     waits {
-        /// Count the jobs of a queue's share group, by partition.
+        /// Count a queue's waiting, locked and failed jobs.
         ///
         /// Parameters
         /// ----------
         /// group_id : str
+        ///     ID of the queue's share group.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
         /// dict of TopicPartition to JobCounts
+        ///     The job counts for each partition.
         ///
         /// Raises
         /// ------
         /// GroupIdNotFoundError
-        ///     If there is no such share group.
+        ///     If the share group does not exist.
         #[pyo3(signature = (group_id=None, *, group=None))]
         fn count_jobs(&self, py, group_id: Option<String>, group: Option<String>) -> Call {
             let group = either!(required group_id, group)?;
@@ -42,23 +44,24 @@ faces! {
             }))
         }
 
-        /// Send the dead-letter records of a group back to the partitions that they came from.
+        /// Resend a group's dead-letter records to their original partitions.
         ///
-        /// Each record is sent once: the consumer group `GROUP.redrive` stores how far this has come. The records stay in
-        /// their topic. All groups that read the original topic get the records again.
+        /// Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
+        /// also remain in the dead-letter topic. Every group that reads the original topic receives them again.
         ///
         /// Parameters
         /// ----------
         /// group_id : str
-        ///     The group that gave the records up.
-        /// dead_letter : str
-        ///     The dead-letter topic.
+        ///     Group that failed to process the records.
+        /// dead_letter : str or Topic
+        ///     Dead-letter topic to read from.
         /// group : str, optional
-        ///     Another name for `group_id`.
+        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
         /// Redriven
+        ///     The number of records sent and skipped.
         #[pyo3(signature = (group_id=None, dead_letter=None, *, group=None))]
         fn redrive(
             &self,

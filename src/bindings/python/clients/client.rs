@@ -29,9 +29,9 @@ use crate::clients::factories::creates_clients;
 use crate::clients::topic::Topic;
 use crate::clients::{diff, doctor, new_topics};
 
-/// A client of any Kafka cluster; created by `connect`.
+/// A client for any Kafka-compatible cluster, returned by `connect`.
 ///
-/// It has the same producers, consumers, topics and admin client as a `Cluster`.
+/// It offers the same producer, consumer, topic and admin APIs as an embedded `Cluster`.
 ///
 /// Examples
 /// --------
@@ -45,34 +45,45 @@ pub(crate) struct Client {
     source: Home<Arc<Source>>,
 }
 
-/// Create a client of a Kafka cluster that runs elsewhere. The first request opens the first connection.
+/// Connect to a running Strandline or Apache Kafka cluster.
+///
+/// Connections are opened lazily, on the first request. Everything that you create from the client
+/// inherits the relevant settings: for example, `acks` applies to producers and `group_id` to
+/// consumers. Config names from confluent-kafka, kafka-python and aiokafka are also accepted.
 ///
 /// Parameters
 /// ----------
-/// bootstrap_servers : str or list of str, optional
-///     Addresses of brokers: `"host:port"`, several joined by commas or in a list. By default those in `config`.
+/// bootstrap_servers : str, list of str or dict, optional
+///     Broker addresses in `"host:port"` form, as a list or a comma-separated string. Defaults to
+///     `bootstrap.servers` in `config`. A dict is treated as the client configuration.
 /// schema_registry : str, list of str or dict, optional
-///     The URL of the schema registry for `scan(value_format="schema")` and its relatives, as in
-///     `"https://user:password@registry:8081"`; or a dict with the keys of Confluent's clients: `url`,
-///     `basic.auth.user.info`, `bearer.auth.token`, `ssl.ca.location`, ... Without `ssl` keys of its own, it has those of
-///     the Kafka client. By default the `schema.registry.url` in `config`.
+///     Schema registry URL, such as `"https://user:password@registry:8081"`, or a dict of Confluent
+///     client settings such as `url`, `basic.auth.user.info`, `bearer.auth.token` and
+///     `ssl.ca.location`. The Kafka client's TLS settings apply unless the dict has its own. Defaults
+///     to `schema.registry.url` in `config`.
 /// store : str, path-like or dict, optional
-///     The object store of the brokers (`object.store.url`), from which scans read remote records of tiered topics
-///     themselves: `"s3://BUCKET/FOLDER"`; or a dict with the `url` and options such as `aws_endpoint`. Those in the
-///     environment apply too. By default, remote records come through the brokers.
+///     The brokers' `object.store.url`, such as `"s3://BUCKET/PREFIX"`, or a dict with `url` and
+///     options such as `aws_endpoint`. Options are also read from the environment. When set, scans read
+///     tiered segments directly from the object store instead of through the brokers.
 /// config : dict or path-like, optional
-///     The settings of the client by Kafka's names, or the path of a properties file with them. Settings for other
-///     programs have no effect, and a warning names them.
-/// **configs
-///     The same as keywords with underscores (`client_id="tour"`). Each setting applies to everything of its kind that is
-///     created from the client: `acks` to producers, `group_id` to consumers. `security_protocol`, `ssl_...` and
-///     `sasl_...` are for TLS and authentication. The names and dicts of confluent-kafka, kafka-python and aiokafka work too.
-///     `sasl_oauth_token_provider` is a function that returns a token, or a tuple of the token and its expiry.
+///     Client configuration, as a dict of Kafka config names or the path to a properties file. Settings
+///     meant for other programs are ignored with a warning.
+/// **configs : ConfigValue
+///     Client configuration as keyword arguments, with underscores instead of dots. Use
+///     `security_protocol`, `ssl_*` and `sasl_*` for TLS and authentication.
+///     `sasl_oauth_token_provider` accepts a function that returns a token or a `(token, expiry)`
+///     tuple.
+///
+/// Returns
+/// -------
+/// Client
+///     The client. Use it as a context manager to close its producers and consumers on exit.
 ///
 /// Raises
 /// ------
 /// InvalidConfigError
-///     If a key is unknown, a value is invalid, or a setting of another client would change what this one returns.
+///     If a config name is unknown or its value is invalid. Also raised for another library's setting
+///     if ignoring it would change the results.
 ///
 /// Examples
 /// --------
@@ -166,13 +177,15 @@ impl Client {
         Ok((slf.get_type().getattr("_at")?, place.into_pyobject(slf.py())?))
     }
 
-    /// The addresses of the cluster: `host:port,...`.
+    /// The bootstrap servers, as comma-separated `host:port` addresses.
     #[getter]
     fn bootstrap_servers(&self) -> PyResult<String> {
         Ok(self.source.get()?.bootstrap())
     }
 
-    /// Close the producers and consumers that this client created; a second call does nothing.
+    /// Close all producers and consumers created by this client.
+    ///
+    /// Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.closing(py, Ending::Call)?.wait(py).map(drop)
     }

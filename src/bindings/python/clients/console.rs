@@ -22,10 +22,10 @@ use strandline_python_source::{Open, Source};
 /// How long the page waits for a request to the cluster, so that it can say what is wrong.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 
-/// A web page that shows a cluster; created by `Cluster.console` and `Client.console`.
+/// A running web console, returned by `Cluster.console` or `Client.console`.
 ///
-/// A notebook shows the page itself. It is served until `close()`, the end of its `with` block, or the end of its
-/// cluster or client.
+/// Notebooks display the console inline. It runs until you call `close()`, leave its `with` block, or
+/// close its cluster or client.
 ///
 /// Examples
 /// --------
@@ -69,13 +69,15 @@ impl Console {
 
 #[pymethods]
 impl Console {
-    /// The address of the page.
+    /// The console's URL.
     #[getter]
     fn url(&self) -> PyResult<&str> {
         Ok(&self.inner.get()?.0.url)
     }
 
-    /// Stop serving the page; a second call does nothing.
+    /// Stop the console.
+    ///
+    /// Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let open = self.inner.get()?.0.clone();
         Call::raw(open.close(Duration::ZERO), nothing).whole().wait(py).map(drop)

@@ -20,34 +20,35 @@ use crate::cluster::clock::length;
 faces! {
     AdminState
     waits {
-        /// Create a delegation token: a credential with which other clients log in as its owner.
+        /// Create a delegation token, which lets other clients authenticate as its owner.
         ///
-        /// A client logs in with it by SCRAM: `sasl_username` is its `token_id`, `sasl_password` its `hmac`, and
-        /// `sasl_tokenauth` is true.
+        /// To use the token, connect over SCRAM with `sasl_username=token.token_id`, `sasl_password=token.hmac`
+        /// and `sasl_tokenauth=True`.
         ///
         /// Parameters
         /// ----------
-        /// renewers : list of str, optional
-        ///     Principals that may renew and expire the token besides its owner, such as "User:scheduler".
+        /// renewers : str or list of str, optional
+        ///     Additional principals allowed to renew and expire the token, such as `"User:scheduler"`.
         /// owner : str, optional
-        ///     The principal that the token acts for; by default the user of this client. Another one needs the
-        ///     permission CREATE_TOKENS on that user.
-        /// max_lifetime : str, float or timedelta, optional
-        ///     How long the token can be renewed: text such as "12h" or "7d", seconds, or a `timedelta`. By default, and at
-        ///     most, the brokers' `delegation.token.max.lifetime.ms`.
+        ///     Principal that the token authenticates as. Defaults to the current user. Any other owner
+        ///     requires the `CREATE_TOKENS` permission on that user.
+        /// max_lifetime : float, str or timedelta, optional
+        ///     Maximum lifetime including renewals, in seconds or as a string such as `"12h"`. The broker's
+        ///     `delegation.token.max.lifetime.ms` is both the default and the upper limit.
         ///
         /// Returns
         /// -------
         /// DelegationToken
+        ///     The new token, including its secret `hmac`.
         ///
         /// Raises
         /// ------
         /// DelegationTokenRequestNotAllowedError
-        ///     If this client has no authentication, or logged in with a delegation token.
+        ///     If the client is unauthenticated, or authenticated with a delegation token.
         /// DelegationTokenAuthDisabledError
-        ///     If the brokers have no `delegation.token.secret.key`.
+        ///     If `delegation.token.secret.key` is not set on the brokers.
         /// DelegationTokenAuthorizationFailedError
-        ///     If this client may not create tokens for `owner`.
+        ///     If the current user is not authorized to create tokens for `owner`.
         ///
         /// Examples
         /// --------
@@ -75,29 +76,29 @@ faces! {
             Ok(Call::new(creating, |py, token| Ok(convert_token(py, &token)?.unbind())))
         }
 
-        /// Renew a delegation token, and return when it expires.
+        /// Renew a delegation token.
         ///
         /// Parameters
         /// ----------
         /// token : DelegationToken or str
         ///     The token, or its `hmac`.
-        /// period : str, float or timedelta, optional
-        ///     How long it is valid from now on, in the forms of `create_delegation_token`. By default, and at most, the
-        ///     brokers' `delegation.token.expiry.time.ms`.
+        /// period : float, str or timedelta, optional
+        ///     Time from now until the token expires, in seconds or as a string such as `"12h"`. The broker's
+        ///     `delegation.token.expiry.time.ms` is both the default and the upper limit.
         ///
         /// Returns
         /// -------
         /// datetime
-        ///     In UTC.
+        ///     The new expiry time, in UTC.
         ///
         /// Raises
         /// ------
         /// DelegationTokenNotFoundError
-        ///     If there is no such token.
+        ///     If the token does not exist.
         /// DelegationTokenExpiredError
-        ///     If it has expired.
+        ///     If the token has already expired.
         /// DelegationTokenOwnerMismatchError
-        ///     If the user of this client is neither its owner nor one of its renewers.
+        ///     If the current user is neither the token's owner nor one of its renewers.
         #[pyo3(signature = (token, period=None))]
         fn renew_delegation_token(&self, py, token: TokenArgument, period: Option<Bound<'_, PyAny>>) -> Call {
             let period = period.as_ref().map(|given| length("period", given)).transpose()?;
@@ -105,26 +106,31 @@ faces! {
             Ok(Call::new(async move { admin.renew_delegation_token(&token.0, period).await }, moment))
         }
 
-        /// Delete a delegation token, or let it expire later, and return when it expires.
+        /// Expire a delegation token immediately or after a delay.
         ///
-        /// Clients that are logged in with it stay connected until their session ends.
+        /// Clients that have already authenticated with the token stay connected until their session ends.
         ///
         /// Parameters
         /// ----------
         /// token : DelegationToken or str
         ///     The token, or its `hmac`.
-        /// after : str, float or timedelta, optional
-        ///     When it expires, in the forms of `create_delegation_token`. By default it is deleted at once.
+        /// after : float, str or timedelta, optional
+        ///     Time from now until the token expires, in seconds or as a string such as `"15m"`. By default,
+        ///     the token is deleted immediately.
         ///
         /// Returns
         /// -------
         /// datetime
-        ///     In UTC.
+        ///     The new expiry time, in UTC.
         ///
         /// Raises
         /// ------
-        /// DelegationTokenNotFoundError, DelegationTokenExpiredError, DelegationTokenOwnerMismatchError
-        ///     As in `renew_delegation_token`.
+        /// DelegationTokenNotFoundError
+        ///     If the token does not exist.
+        /// DelegationTokenExpiredError
+        ///     If the token has already expired.
+        /// DelegationTokenOwnerMismatchError
+        ///     If the current user is neither the token's owner nor one of its renewers.
         #[pyo3(signature = (token, after=None))]
         fn expire_delegation_token(&self, py, token: TokenArgument, after: Option<Bound<'_, PyAny>>) -> Call {
             let after = after.as_ref().map(|given| length("after", given)).transpose()?;
@@ -132,21 +138,24 @@ faces! {
             Ok(Call::new(async move { admin.expire_delegation_token(&token.0, after).await }, moment))
         }
 
-        /// List delegation tokens: those that the user of this client owns or may renew, and those that it may describe.
+        /// List the delegation tokens that the current user owns or is allowed to renew or describe.
         ///
         /// Parameters
         /// ----------
-        /// owners : list of str, optional
-        ///     Only the tokens that one of these principals owns or may renew, such as "User:alice".
+        /// owners : str or list of str, optional
+        ///     Include only tokens that one of these principals owns or can renew, such as `"User:alice"`.
         ///
         /// Returns
         /// -------
         /// list of DelegationToken
+        ///     The matching tokens.
         ///
         /// Raises
         /// ------
-        /// DelegationTokenRequestNotAllowedError, DelegationTokenAuthDisabledError
-        ///     As in `create_delegation_token`.
+        /// DelegationTokenRequestNotAllowedError
+        ///     If the client is unauthenticated, or authenticated with a delegation token.
+        /// DelegationTokenAuthDisabledError
+        ///     If `delegation.token.secret.key` is not set on the brokers.
         #[pyo3(signature = (owners=None))]
         fn describe_delegation_tokens(
             &self,

@@ -28,16 +28,24 @@ pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Op
 
 #[pymethods]
 impl Admin {
-    /// Find out why a client reads or writes nothing; see `Client.doctor`.
+    /// Diagnose why a client cannot produce or consume.
+    ///
+    /// Checks every advertised broker address, TLS, authentication and clock skew, and looks for leaderless
+    /// or under-replicated partitions. This usually takes a second or two, and at most about 20 seconds.
     ///
     /// Parameters
     /// ----------
-    /// topic, group_id, group : str, optional
-    ///     As in `Client.doctor`.
+    /// topic : str or Topic, optional
+    ///     Also check whether this topic exists, contains records and has an open transaction.
+    /// group_id : str, optional
+    ///     Also check this consumer group's members, offsets, lag and subscribed topics.
+    /// group : str, optional
+    ///     Alias for `group_id`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
+    ///     The findings, most severe first. Its `ok` property is `False` if a problem was found.
     #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
     fn doctor(
         &self,
@@ -52,16 +60,24 @@ impl Admin {
 
 #[pymethods]
 impl AsyncAdmin {
-    /// Find out why a client reads or writes nothing; see `Client.doctor`.
+    /// Diagnose why a client cannot produce or consume.
+    ///
+    /// Checks every advertised broker address, TLS, authentication and clock skew, and looks for leaderless
+    /// or under-replicated partitions. This usually takes a second or two, and at most about 20 seconds.
     ///
     /// Parameters
     /// ----------
-    /// topic, group_id, group : str, optional
-    ///     As in `Client.doctor`.
+    /// topic : str or Topic, optional
+    ///     Also check whether this topic exists, contains records and has an open transaction.
+    /// group_id : str, optional
+    ///     Also check this consumer group's members, offsets, lag and subscribed topics.
+    /// group : str, optional
+    ///     Alias for `group_id`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
+    ///     The findings, most severe first. Its `ok` property is `False` if a problem was found.
     #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
     fn doctor(
         slf: &Bound<'_, Self>,

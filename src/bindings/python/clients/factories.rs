@@ -22,30 +22,52 @@ macro_rules! creates_clients {
                 search.finish_in(py, self.source()?)
             }
 
-            /// Create a topic and return it. When this returns, every reachable broker of this package knows the topic.
+            /// Create a topic.
+            ///
+            /// On a Strandline cluster, the topic is visible on every reachable broker by the time this method
+            /// returns.
             ///
             /// Parameters
             /// ----------
             /// name : str
+            ///     Topic name.
             /// num_partitions : int, default 1
+            ///     Number of partitions.
             /// replication_factor : int, optional
-            ///     By default the broker's `default.replication.factor`.
-            /// config, **configs
-            ///     Kafka's topic keys, as keywords with underscores (`retention_ms=60_000`), or with dots in the dict
-            ///     `config`.
+            ///     Number of replicas per partition. Defaults to the broker's `default.replication.factor`.
+            /// config : dict or path-like, optional
+            ///     Topic configuration, as a dict of Kafka config names (`{"retention.ms": 60_000}`) or the path to
+            ///     a properties file.
             /// exist_ok : bool, default False
-            ///     If the topic exists, return it as it is, whatever its partitions and configs are.
+            ///     Return an existing topic instead of raising an error. Its partition count and configuration are
+            ///     neither checked nor changed.
             /// partitions : int, optional
-            ///     Another name for `num_partitions`.
+            ///     Alias for `num_partitions`.
+            /// **configs : ConfigValue
+            ///     Topic configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `retention_ms=60_000`.
+            ///
+            /// Returns
+            /// -------
+            /// Topic
+            ///     A handle to the topic.
             ///
             /// Raises
             /// ------
             /// TopicAlreadyExistsError
-            ///     If there is a topic with this name, unless `exist_ok`.
+            ///     If the topic already exists and `exist_ok` is false.
             /// InvalidTopicError
             ///     If the name is invalid.
             /// InvalidConfigError
-            ///     If a key is unknown or a value is invalid.
+            ///     If a config name is unknown or its value is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     topic = cluster.create_topic("flights", num_partitions=4, retention_ms="1d")
+            /// ...     topic.num_partitions, topic.configs()["retention.ms"].value
+            /// (4, '86400000')
             #[pyo3(signature = (name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn create_topic(
@@ -64,21 +86,51 @@ macro_rules! creates_clients {
                 new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)?.wait(py)
             }
 
-            /// Return a topic by its name; sends no request yet.
+            /// Return a handle to a topic, without checking that it exists.
             ///
             /// Parameters
             /// ----------
             /// name : str
+            ///     Topic name.
+            ///
+            /// Returns
+            /// -------
+            /// Topic
+            ///     A handle for reading and inspecting the topic.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("orders", "tea")
+            /// ...         _ = producer.send("orders", "jam")
+            /// ...     cluster.topic("orders").record_count
+            /// 2
             fn topic(&self, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<Topic> {
                 Ok(Topic::new(self.source()?, &name))
             }
 
-            /// Return the names of all topics, in order.
+            /// List the names of all topics.
             ///
             /// Parameters
             /// ----------
             /// internal : bool, default False
-            ///     Whether to include Kafka's internal topics.
+            ///     Include Kafka's internal topics, such as `__consumer_offsets`.
+            ///
+            /// Returns
+            /// -------
+            /// list of str
+            ///     The topic names, sorted.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     _ = cluster.create_topic("orders")
+            /// ...     _ = cluster.create_topic("customers")
+            /// ...     cluster.topics()
+            /// ['customers', 'orders']
             #[pyo3(signature = (internal=false))]
             fn topics(&self, py: Python<'_>, internal: bool) -> PyResult<Vec<String>> {
                 let admin = self.source()?.admin()?;
@@ -87,30 +139,31 @@ macro_rules! creates_clients {
                 Ok(found.iter().map(|topic| topic.name.to_string()).collect())
             }
 
-            /// Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
+            /// Compare the topics, configs, committed offsets and records of two clusters.
             ///
-            /// Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count. The
-            /// column `name` has the parts in which two records differ, and `here` and `there` show the first of them.
+            /// Records are compared by offset, timestamp, key, value and headers. Records from aborted transactions
+            /// are ignored.
             ///
             /// Parameters
             /// ----------
             /// other : Cluster or Client
-            /// topics : str, Topic or list of those, optional
-            ///     The topics to compare; by default all but internal ones.
+            ///     Cluster to compare against. Its values appear in the result's `there` column.
+            /// topics : str, Topic or list of str or Topic, optional
+            ///     Topics to compare. Defaults to all except internal topics.
             /// limit : int, default 10000
-            ///     The largest number of differences to return.
-            /// ignore : list of str, optional
-            ///     What does not count: `"timestamp"`, `"offset"`, `"key"`, `"value"`, a header as in `"header:trace"`, or a
-            ///     field of JSON values as in `"card.number"` or `"value.timestamp"`. Without offsets, the records of each
-            ///     partition are matched in their order, and the offsets of groups are not compared.
+            ///     Maximum number of differences to return.
+            /// ignore : str or list of str, optional
+            ///     Record parts to ignore: `"timestamp"`, `"offset"`, `"key"`, `"value"`, a header
+            ///     (`"header:trace"`), or a JSON field (`"card.number"`, `"value.timestamp"`). If you ignore
+            ///     offsets, records are paired in order within each partition, and group offsets are not compared.
             /// by : {"offset", "key"}, default "offset"
-            ///     With `"key"`, the records of each key are matched in their order, whatever their partitions and offsets.
-            ///     This holds one topic of `other` in memory.
+            ///     How to pair records. `"key"` pairs each key's records in order, regardless of partition and
+            ///     offset. This loads one topic of `other` into memory at a time.
             ///
             /// Returns
             /// -------
             /// Differences
-            ///     A table for pandas, polars and pyarrow, with a row for each difference; empty if there is none.
+            ///     A table with one row per difference. It is empty if the clusters match.
             ///
             /// Examples
             /// --------
@@ -164,11 +217,17 @@ macro_rules! creates_clients {
                 Ok(SourceHandle(self.source()?.clone()))
             }
 
-            /// Return a group by its id; sends no request yet. The group lists its members and its lag.
+            /// Return a handle to a consumer group or share group, without checking that it exists.
             ///
             /// Parameters
             /// ----------
             /// group_id : str
+            ///     Group ID.
+            ///
+            /// Returns
+            /// -------
+            /// Group
+            ///     A handle for inspecting the group's members and lag.
             fn group<'py>(&self, py: Python<'py>, group_id: &str) -> PyResult<Bound<'py, PyAny>> {
                 strandline_python_names::group::Group.call(py, (self.admin()?, group_id))
             }
@@ -308,18 +367,35 @@ macro_rules! creates_clients {
                 strandline_python_names::postgres::Sink.get(slf.py())?.call((slf, name, topic, url), options)
             }
 
-            /// Create a producer for the cluster.
+            /// Create a producer.
             ///
             /// Parameters
             /// ----------
-            /// config, **configs
-            ///     Kafka's producer keys, as keywords with underscores (`acks="all"`, `linger_ms=20`), or in the forms of
-            ///     `connect`.
+            /// config : dict or path-like, optional
+            ///     Producer configuration, as a dict of Kafka config names (`{"linger.ms": 20}`) or the path to a
+            ///     properties file.
+            /// **configs : ConfigValue
+            ///     Producer configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `acks="all"` or `linger_ms=20`.
+            ///
+            /// Returns
+            /// -------
+            /// Producer
+            ///     The producer. Use it as a context manager to flush and close it on exit.
             ///
             /// Raises
             /// ------
             /// InvalidConfigError
-            ///     If a key is unknown or a value is invalid.
+            ///     If a config name is unknown or its value is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer(acks="all", compression_type="zstd") as producer:
+            /// ...         _ = producer.send("orders", {"item": "tea"}, key="ada")
+            /// ...     cluster.topic("orders").record_count
+            /// 1
             #[pyo3(signature = (config=None, **configs))]
             fn producer(
                 &self,
@@ -330,28 +406,52 @@ macro_rules! creates_clients {
                 Producer::make(py, self.source()?, config.as_deref(), configs)
             }
 
-            /// Create a consumer of these topics; see `Consumer`.
+            /// Create a consumer.
             ///
             /// Parameters
             /// ----------
-            /// *topics : str, Topic or list of those
-            ///     Without topics, call `subscribe` or `assign` before reading.
+            /// *topics : str, Topic or list of str or Topic
+            ///     Topics to read. If omitted, call `subscribe` or `assign` before reading.
             /// group_id : str, optional
-            ///     The group that shares the partitions; by default the consumer reads all of them.
+            ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
+            ///     consumer reads every partition and commits no offsets.
             /// start : {"earliest", "latest"}, default "latest"
-            ///     Where to begin in a partition without a committed offset. Kafka's name for it is `auto_offset_reset`.
+            ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
+            ///     `auto.offset.reset`.
             /// stop_at_end : bool, default False
-            ///     Whether iteration ends when all messages that existed when it began have been returned.
-            /// config, **configs
-            ///     Kafka's consumer keys, as keywords with underscores (`enable_auto_commit=False`), or in the forms
-            ///     of `connect`.
+            ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
+            ///     ones.
+            /// config : dict or path-like, optional
+            ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
+            ///     path to a properties file.
+            /// **configs : ConfigValue
+            ///     Consumer configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `enable_auto_commit=False`.
+            ///
+            /// Returns
+            /// -------
+            /// Consumer
+            ///     The consumer. Iterate over it or call `poll` to receive messages.
             ///
             /// Raises
             /// ------
             /// InvalidConfigError
-            ///     If a key is unknown or a value is invalid.
+            ///     If a config name is unknown or its value is invalid.
             /// UnknownTopicOrPartitionError
-            ///     If a topic does not exist, and `stop_at_end` is set without a `group_id`.
+            ///     If a topic does not exist and `stop_at_end` is set without a `group_id`.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("orders", "tea")
+            /// ...         _ = producer.send("orders", "jam")
+            /// ...     with cluster.consumer("orders", start="earliest", stop_at_end=True) as orders:
+            /// ...         for message in orders:
+            /// ...             print(message.offset, message.value)
+            /// 0 b'tea'
+            /// 1 b'jam'
             #[pyo3(signature = (*topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn consumer(
@@ -370,31 +470,58 @@ macro_rules! creates_clients {
                 Consumer::make(py, self.source()?, wanted)
             }
 
-            /// Create a queue: a member of a share group, which gets the topics' messages one by one; see `Queue`.
+            /// Create a work queue backed by a Kafka share group.
             ///
             /// Parameters
             /// ----------
-            /// *topics : str, Topic or list of those
+            /// *topics : str, Topic or list of str or Topic
+            ///     Topics to take jobs from.
             /// group_id : str
-            ///     The group whose members share the messages. Each message is with one member at a time.
+            ///     Share group to join. Each message is delivered to one member at a time.
             /// acknowledgement : {"explicit", "implicit"}, default "implicit"
-            ///     What finishes a job of a loop. With `"explicit"`, only `job.accept()` or the end of `with job:` does, and
-            ///     the loop raises `InvalidRequestError` if its last job is undecided. With `"implicit"`, the next turn,
-            ///     `break` and `return` accept the job too, even if its work is not done. `process` is the same with both.
+            ///     How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            ///
+            ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
+            ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
+            ///     - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
+            ///       has not finished processing it.
             /// start : {"earliest", "latest"}, optional
-            ///     Where the group begins. It becomes a config of the group. By default the group keeps its own, and a
-            ///     group without one begins at the earliest message.
+            ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
+            ///     the group's existing setting, or `"earliest"` if it has none.
             /// auto_offset_reset : str, optional
-            ///     Kafka's name for `start`. It also takes `"by_duration:PT1H"` for the messages of the last hour.
+            ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
+            ///     hour ago.
             /// idle_timeout : float, str or timedelta, optional
-            ///     Loops and `process` end if no message arrives for this many seconds. By default they wait for ever.
-            /// config, **configs
-            ///     Keys that all clients have, as in `connect`.
+            ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
+            ///     queue waits indefinitely.
+            /// config : dict or path-like, optional
+            ///     Client configuration, as a dict of Kafka config names (`{"client.id": "billing"}`) or the path
+            ///     to a properties file.
+            /// **configs : ConfigValue
+            ///     Client configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `client_id="billing"`.
+            ///
+            /// Returns
+            /// -------
+            /// Queue
+            ///     The queue. Iterate over it or call `process` to receive jobs.
             ///
             /// Raises
             /// ------
             /// InvalidConfigError
-            ///     If a key is unknown or a value is invalid.
+            ///     If a config name is unknown or its value is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     with cluster.producer() as producer:
+            /// ...         _ = producer.send("orders", "tea")
+            /// ...         _ = producer.send("orders", "jam")
+            /// ...     with cluster.queue("orders", group_id="packers") as queue:
+            /// ...         with queue.next() as job:
+            /// ...             print(job.value)
+            /// b'tea'
             #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn queue<'py>(
@@ -422,12 +549,46 @@ macro_rules! creates_clients {
                 queue::make(py, self.source()?, &strandline_python_names::queue::Queue, wanted)
             }
 
-            /// Create a queue for asyncio; see `AsyncQueue`.
+            /// Create an asyncio work queue backed by a Kafka share group.
             ///
             /// Parameters
             /// ----------
-            /// *topics, group_id, acknowledgement, start, auto_offset_reset, idle_timeout, config, **configs
-            ///     As in `queue`.
+            /// *topics : str, Topic or list of str or Topic
+            ///     Topics to take jobs from.
+            /// group_id : str
+            ///     Share group to join. Each message is delivered to one member at a time.
+            /// acknowledgement : {"explicit", "implicit"}, default "implicit"
+            ///     How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            ///
+            ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
+            ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
+            ///     - `"implicit"`: the next iteration, `break` and `return` also accept the job, even if your code
+            ///       has not finished processing it.
+            /// start : {"earliest", "latest"}, optional
+            ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
+            ///     the group's existing setting, or `"earliest"` if it has none.
+            /// auto_offset_reset : str, optional
+            ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
+            ///     hour ago.
+            /// idle_timeout : float, str or timedelta, optional
+            ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
+            ///     queue waits indefinitely.
+            /// config : dict or path-like, optional
+            ///     Client configuration, as a dict of Kafka config names (`{"client.id": "billing"}`) or the path
+            ///     to a properties file.
+            /// **configs : ConfigValue
+            ///     Client configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `client_id="billing"`.
+            ///
+            /// Returns
+            /// -------
+            /// AsyncQueue
+            ///     The queue. Use `async for` or await `process` to receive jobs.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a config name is unknown or its value is invalid.
             #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn async_queue<'py>(
@@ -455,30 +616,45 @@ macro_rules! creates_clients {
                 queue::make(py, self.source()?, &strandline_python_names::queue::AsyncQueue, wanted)
             }
 
-            /// Create an admin client: topics, partitions, configs, groups and their offsets.
+            /// Create an admin client.
+            ///
+            /// Returns
+            /// -------
+            /// Admin
+            ///     A client for managing topics, configs, groups, offsets and security.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     topic = cluster.create_topic("orders")
+            /// ...     cluster.admin().create_partitions("orders", 3)
+            /// ...     topic.num_partitions
+            /// 3
             fn admin(&self) -> PyResult<Admin> {
                 Ok(Admin::new(self.source()?))
             }
 
-            /// Serve a web page that shows the cluster: topics with their records, groups with their lag, brokers.
+            /// Start a web console for browsing topics, records, consumer groups and brokers.
             ///
             /// Parameters
             /// ----------
             /// listen : str, default "127.0.0.1:0"
-            ///     The address of the page; port 0 picks a free port. Everyone who can open it can read all records.
+            ///     Address to serve the console on. Port 0 picks a free port. Anyone who can reach this address can
+            ///     read all records.
             /// allow_changes : bool, default False
-            ///     Whether the page can change the cluster: the configs of topics, and for a `Cluster` its brokers, its
-            ///     network and its clock.
+            ///     Allow editing topic configs in the console. For a `Cluster`, this also enables the broker,
+            ///     network and clock controls.
             ///
             /// Returns
             /// -------
             /// Console
-            ///     It has the address of the page. A notebook shows the page itself.
+            ///     The running console. Open its `url` in a browser, or display it inline in a notebook.
             ///
             /// Raises
             /// ------
             /// ValueError
-            ///     If `listen` is not `host:port`.
+            ///     If `listen` is not in `host:port` form.
             /// OSError
             ///     If the address cannot be bound.
             ///
@@ -494,12 +670,26 @@ macro_rules! creates_clients {
                 Console::open(py, self.source()?, listen, allow_changes)
             }
 
-            /// Create a producer for asyncio; see `AsyncProducer`.
+            /// Create an asyncio producer.
             ///
             /// Parameters
             /// ----------
-            /// config, **configs
-            ///     As in `producer`.
+            /// config : dict or path-like, optional
+            ///     Producer configuration, as a dict of Kafka config names (`{"linger.ms": 20}`) or the path to a
+            ///     properties file.
+            /// **configs : ConfigValue
+            ///     Producer configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `acks="all"` or `linger_ms=20`.
+            ///
+            /// Returns
+            /// -------
+            /// AsyncProducer
+            ///     The producer. Use it in an `async with` block to flush and close it on exit.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a config name is unknown or its value is invalid.
             #[pyo3(signature = (config=None, **configs))]
             fn async_producer(
                 &self,
@@ -510,12 +700,37 @@ macro_rules! creates_clients {
                 AsyncProducer::make(py, self.source()?, config.as_deref(), configs)
             }
 
-            /// Create a consumer of these topics for asyncio; see `AsyncConsumer`.
+            /// Create an asyncio consumer.
             ///
             /// Parameters
             /// ----------
-            /// *topics, group_id, start, stop_at_end, config, **configs
-            ///     As in `consumer`.
+            /// *topics : str, Topic or list of str or Topic
+            ///     Topics to read. If omitted, call `subscribe` or `assign` before reading.
+            /// group_id : str, optional
+            ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
+            ///     consumer reads every partition and commits no offsets.
+            /// start : {"earliest", "latest"}, default "latest"
+            ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
+            ///     `auto.offset.reset`.
+            /// stop_at_end : bool, default False
+            ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
+            ///     ones.
+            /// config : dict or path-like, optional
+            ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
+            ///     path to a properties file.
+            /// **configs : ConfigValue
+            ///     Consumer configuration as keyword arguments, with underscores instead of dots, such as
+            ///     `enable_auto_commit=False`.
+            ///
+            /// Returns
+            /// -------
+            /// AsyncConsumer
+            ///     The consumer. Use `async for` or await `poll` to receive messages.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a config name is unknown or its value is invalid.
             #[pyo3(signature = (*topics, group_id=None, start=None, stop_at_end=false, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn async_consumer(
@@ -534,29 +749,29 @@ macro_rules! creates_clients {
                 AsyncConsumer::make(py, self.source()?, wanted)
             }
 
-            /// Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
+            /// Diagnose why a client cannot produce or consume.
             ///
-            /// It tries every address that the brokers advertise, TLS and authentication, compares the clocks, and looks for
-            /// partitions without a leader or without enough replicas. `AsyncAdmin.doctor` does the same for asyncio.
+            /// Checks every advertised broker address, TLS, authentication and clock skew, and looks for leaderless
+            /// or under-replicated partitions. This usually takes a second or two, and at most about 20 seconds.
             ///
             /// Parameters
             /// ----------
             /// topic : str or Topic, optional
-            ///     Also check this topic: whether it exists, has records, and has an open transaction.
+            ///     Also check whether this topic exists, contains records and has an open transaction.
             /// group_id : str, optional
-            ///     Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
+            ///     Also check this consumer group's members, offsets, lag and subscribed topics.
             /// group : str, optional
-            ///     Another name for `group_id`.
+            ///     Alias for `group_id`.
             ///
             /// Returns
             /// -------
             /// Diagnosis
-            ///     The findings, the most severe first. `ok` is `False` if there is a problem.
+            ///     The findings, most severe first. Its `ok` property is `False` if a problem was found.
             ///
             /// Examples
             /// --------
-            /// >>> from strandline import Cluster
-            /// >>> with Cluster() as cluster:
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
             /// ...     _ = cluster.create_topic("flights")
             /// ...     cluster.doctor(topic="flihgts").findings[0].text
             /// 'Topic flihgts does not exist: did you mean flights?'
@@ -572,7 +787,12 @@ macro_rules! creates_clients {
                 doctor::examination(self.source()?, topic, group)?.wait(py)
             }
 
-            /// Create an admin client for asyncio; see `AsyncAdmin`.
+            /// Create an asyncio admin client.
+            ///
+            /// Returns
+            /// -------
+            /// AsyncAdmin
+            ///     A client for managing topics, configs, groups, offsets and security.
             fn async_admin(&self) -> PyResult<AsyncAdmin> {
                 Ok(AsyncAdmin::new(self.source()?))
             }

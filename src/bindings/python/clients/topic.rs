@@ -31,13 +31,15 @@ use crate::clients::described;
 /// How long a repr waits for the cluster, and a count for records.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A topic of a cluster, by its name; each property sends a new request.
+/// A handle for reading and inspecting a topic.
 ///
-/// Created by `Cluster.topic`, `Cluster.create_topic` and the same methods of a `Client`. Its repr has the number of
-/// partitions and records, the size and the replication.
+/// Get one from the `topic` or `create_topic` method of a `Cluster` or `Client`. Properties are not
+/// cached, so each access queries the cluster.
 ///
-/// >>> from strandline import Cluster
-/// >>> with Cluster() as cluster:
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster() as cluster:
 /// ...     cluster.create_topic("flights", num_partitions=4)
 /// Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
 #[pyclass(frozen, module = "strandline")]
@@ -164,7 +166,7 @@ scannable!(Topic);
 
 #[pymethods]
 impl Topic {
-    /// Its name.
+    /// The topic name.
     #[getter]
     fn name(&self) -> PyResult<&str> {
         Ok(self.parts()?.1)
@@ -176,13 +178,13 @@ impl Topic {
         Ok(self.view(py)?.partitions.len())
     }
 
-    /// Another name for `num_partitions`.
+    /// Alias for `num_partitions`.
     #[getter]
     fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
         self.num_partitions(py)
     }
 
-    /// The number of replicas of its partitions.
+    /// The number of replicas per partition.
     #[getter]
     fn replication_factor(&self, py: Python<'_>) -> PyResult<usize> {
         Ok(self.view(py)?.partitions.first().map_or(0, |partition| partition.replicas.len()))
@@ -211,7 +213,10 @@ impl Topic {
         runtime::wait(py, asking)?.map_err(errors::client)
     }
 
-    /// The number of records, counted as by `Admin.count_records`.
+    /// The number of records, excluding transaction markers and aborted records.
+    ///
+    /// For partitions with more than 100,000 offsets, this is an estimate that counts every offset as a
+    /// record. See `Admin.count_records`.
     #[getter]
     fn record_count(&self, py: Python<'_>) -> PyResult<i64> {
         let (source, name) = self.parts()?;
@@ -223,20 +228,22 @@ impl Topic {
         runtime::wait(py, asking)?.map_err(errors::client)
     }
 
-    /// The size of the records in bytes, counted once regardless of the replication factor: `local_size` plus `remote_size`.
+    /// The total size in bytes, before replication. This is `local_size` plus `remote_size`.
     #[getter]
     fn size(&self, py: Python<'_>) -> PyResult<i64> {
         let (local, remote) = self.sizes(py)?;
         Ok(local + remote.ok_or_else(no_remote_size)?)
     }
 
-    /// The size of the records on the brokers' disks in bytes, counted once regardless of the replication factor.
+    /// The size in bytes of the records on broker disks, before replication.
     #[getter]
     fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
         Ok(self.sizes(py)?.0)
     }
 
-    /// The size of the records that are only in the object store in bytes. Apache Kafka does not report it, so it is 0.
+    /// The size in bytes of the records that exist only in tiered storage.
+    ///
+    /// Always 0 on Apache Kafka, which does not report it.
     #[getter]
     fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
         self.sizes(py)?.1.ok_or_else(no_remote_size)
@@ -247,35 +254,35 @@ impl Topic {
         Ok(Topic::new(self.parts()?.0, name))
     }
 
-    /// Return the offset of the first available record, for each partition in order.
+    /// Return the offset of the first available record in each partition, in partition order.
     fn earliest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
         self.offsets(py, EARLIEST)
     }
 
-    /// Return the offset after the last record, for each partition in order.
+    /// Return the offset that follows the last record in each partition, in partition order.
     fn latest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
         self.offsets(py, LATEST)
     }
 
-    /// Count the records over time, from the first record to the newest.
+    /// Compute a histogram of record timestamps, from the first record to the newest.
     ///
-    /// Brokers answer from their time indexes, without reading a record, so each offset counts: also markers of
-    /// transactions, aborted records, and records that compaction removed.
+    /// The counts come from the brokers' time indexes, so no records are read. They are based on offsets,
+    /// and therefore include transaction markers, aborted records and records removed by compaction.
     ///
     /// Parameters
     /// ----------
     /// buckets : int, default 24
-    ///     The number of equal spans of time, from 1 to 1000.
+    ///     Number of equal-width time intervals, from 1 to 1000.
     ///
     /// Returns
     /// -------
     /// list of TimeSpan
-    ///     Empty if there are no records.
+    ///     The record count for each interval, or an empty list if the topic is empty.
     ///
     /// Examples
     /// --------
-    /// >>> from strandline import Cluster
-    /// >>> with Cluster() as cluster:
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster:
     /// ...     topic = cluster.create_topic("flights")
     /// ...     with cluster.producer() as producer:
     /// ...         for hour in (0, 0, 1, 3, 3, 3):
@@ -300,51 +307,85 @@ impl Topic {
         PyList::new(py, spans.collect::<PyResult<Vec<_>>>()?)
     }
 
-    /// Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
+    /// Read the topic continuously as Arrow record batches.
     ///
-    /// Within a partition, rows are in the order of their offsets. Without a `group_id`, the stream also reads
-    /// partitions that are added to the topic, from their first record, once the metadata has them
-    /// (`metadata_max_age_ms`).
+    /// Rows from the same partition arrive in offset order. Without a `group_id`, the stream discovers new
+    /// partitions at the next metadata refresh (`metadata_max_age_ms`) and reads them from the beginning.
     ///
     /// Parameters
     /// ----------
-    /// start : like `start` in `scan`, default "latest"
-    ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
-    ///     or after it, and all that follow.
-    /// partitions, columns, headers, key_format, value_format, schema, parse_dates
-    ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
-    ///     in an empty topic, from the first batch.
-    /// binary, errors, isolation_level, tombstones, strict
-    ///     As in `scan`.
+    /// start : Position, default "latest"
+    ///     Where to start: `"earliest"`, `"latest"`, an offset, per-partition offsets, a time, or a
+    ///     duration before now. `"latest"` reads the records written after this call. A time starts at the
+    ///     first record at or after it, and includes every record that follows.
+    /// partitions : int or list of int, optional
+    ///     Partitions to read. Defaults to all partitions.
+    /// columns : list of str or dict of str to str, optional
+    ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
+    /// key_format : str, default "binary"
+    ///     How to decode keys: `"binary"`, `"text"`, `"json"`, `"schema"`, `"auto"`, or a numeric type such
+    ///     as `"int64"`.
+    /// value_format : str, default "binary"
+    ///     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
+    ///     field.
+    /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+    ///     Names and types of the value fields. By default, they are inferred from existing records, or
+    ///     from the first batch if the topic is empty.
+    /// parse_dates : bool, default False
+    ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+    /// binary : {"auto", "view", "large", "small"}, default "auto"
+    ///     Arrow layout for binary columns. `"view"` is zero-copy.
+    /// errors : {"raise", "null", "column"}, default "raise"
+    ///     Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
     /// batch_rows : int, default 65536
-    ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
+    ///     Maximum number of rows per batch. A batch is returned earlier if it reaches about 32 MiB or
+    ///     `max_wait` elapses.
     /// max_wait : float, str or timedelta, default 1.0
-    ///     The longest wait after the first record of a batch, in seconds; 0 returns what is available.
+    ///     Maximum time to wait for a batch to fill after its first record arrives, in seconds. Use 0 for
+    ///     the lowest latency.
     /// group_id : str, optional
-    ///     Makes the stream a member of this group, which assigns the partitions. It starts at the committed offsets,
-    ///     and at `start` if there are none.
+    ///     Consumer group to join. The stream reads its assigned partitions from their committed offsets,
+    ///     or from `start` if there are none.
     /// commit : bool, default True
-    ///     Whether to commit the offsets of a batch when the next batch is requested, so that after a failure a record
-    ///     is read again rather than lost. Otherwise only `Stream.commit` and `Transaction.send_offsets` commit.
-    /// on_assign, on_revoke, on_lost : callable, optional
-    ///     Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
-    ///     them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
-    ///     by default, they belong to another member already.
+    ///     Commit each batch's offsets when the next batch is requested, for at-least-once delivery. If
+    ///     `False`, commit with `Stream.commit` or `Transaction.send_offsets`.
+    /// headers : bool, default True
+    ///     Include the `headers` column.
+    /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
+    ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
+    /// tombstones : str, optional
+    ///     Add a boolean column with this name that is `True` for records with a null value.
+    /// strict : bool, default False
+    ///     Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+    /// on_assign : callable, optional
+    ///     Called with a list of `TopicPartition` after the group assigns partitions. Callbacks run while
+    ///     you read the stream.
+    /// on_revoke : callable, optional
+    ///     Called with the partitions being revoked, after their last rows have been returned. The callback
+    ///     can still commit offsets.
+    /// on_lost : callable, optional
+    ///     Called with partitions that have already been reassigned to another member. Defaults to
+    ///     `on_revoke`.
+    ///
+    /// Returns
+    /// -------
+    /// Stream
+    ///     An unbounded iterator of `pyarrow.RecordBatch`.
     ///
     /// Raises
     /// ------
     /// UnknownTopicOrPartitionError
-    ///     If the topic does not exist, or is deleted while it is followed.
+    ///     If the topic does not exist or is deleted while streaming.
     /// OffsetOutOfRangeError
-    ///     If retention removed records before they were read, and there is no group. A member of a group continues
-    ///     with the first available record.
+    ///     If retention deletes unread records and the stream has no group. A group member skips to the
+    ///     first available record instead.
     /// ValueError
     ///     If an argument is invalid.
     ///
     /// Examples
     /// --------
-    /// >>> from strandline import Cluster
-    /// >>> with Cluster() as cluster, cluster.producer() as producer:
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
     /// ...     topic = cluster.create_topic("flights")
     /// ...     with topic.stream(key_format="text", columns=["offset", "key"], max_wait=0) as stream:
     /// ...         for carrier in ("UA", "AA"):
@@ -418,20 +459,20 @@ impl Topic {
         stream::make(py, source, name, given, Following { max_wait, group_id, commit, callbacks })
     }
 
-    /// Describe the topic's partitions, their replicas and the progress of each.
+    /// Describe the topic's partitions and replication status.
     ///
-    /// The lag of a replica is the distance between its log end and the leader's. It is `None` if the replica's broker
-    /// does not answer within two seconds, because it is down or hangs.
+    /// A replica's lag is the number of offsets by which it trails the leader. The lag is `None` if the
+    /// replica's broker does not respond within two seconds.
     ///
     /// Returns
     /// -------
     /// TopicStatus
-    ///     Its repr is a table.
+    ///     Each partition's leader, replicas, offsets and lag. It displays as a table.
     ///
     /// Examples
     /// --------
-    /// >>> from strandline import Cluster
-    /// >>> with Cluster(brokers=3) as cluster:
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster(brokers=3) as cluster:
     /// ...     topic = cluster.create_topic("flights", replication_factor=3)
     /// ...     with cluster.producer(acks="all") as producer:
     /// ...         _ = producer.send("flights", "v").result()
@@ -463,7 +504,7 @@ impl Topic {
         names::types::TopicStatus.call(py, (&*view.name, id, view.internal, partitions))
     }
 
-    /// Return the topic's configs: a dict from Kafka's name to a `ConfigEntry`.
+    /// Return the topic's configuration as a dict of config names to `ConfigEntry` objects.
     fn configs<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
@@ -472,7 +513,7 @@ impl Topic {
         described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
     }
 
-    /// Delete the topic with all its records.
+    /// Delete the topic and all its records.
     fn delete(&self, py: Python<'_>) -> PyResult<()> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;

@@ -19,23 +19,24 @@ use crate::clients::described::{all, done, list};
 faces! {
     AdminState
     waits {
-        /// List the users that can log in by SCRAM.
+        /// List users with SCRAM credentials.
         ///
         /// Parameters
         /// ----------
         /// names : str or list of str, optional
-        ///     By default all.
+        ///     Users to describe. Defaults to all users.
         ///
         /// Returns
         /// -------
         /// list of User
+        ///     Each user's name and SCRAM mechanisms.
         ///
         /// Raises
         /// ------
         /// ResourceNotFoundError
-        ///     If there is no such user.
+        ///     If a user does not exist.
         /// ClusterAuthorizationFailedError
-        ///     If the user of this client lacks DESCRIBE on the cluster.
+        ///     If the current user lacks the `DESCRIBE` permission on the cluster.
         #[pyo3(signature = (names=None))]
         fn describe_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
@@ -48,26 +49,29 @@ faces! {
             }))
         }
 
-        /// Set the password of a user, and create the user if there is none with this name.
+        /// Set a user's password, creating the user if necessary.
         ///
-        /// The password itself is not sent: brokers get it salted and hashed. Connections that are open stay open.
+        /// The password is salted and hashed before it is sent to the brokers. Existing connections stay open.
         ///
         /// Parameters
         /// ----------
-        /// user, password : str
-        /// mechanisms : list of str, optional
-        ///     "SCRAM-SHA-256" or "SCRAM-SHA-512"; by default both.
+        /// user : str
+        ///     Username.
+        /// password : str
+        ///     New password.
+        /// mechanisms : str or list of str, optional
+        ///     Mechanisms to set the password for: `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`. Defaults to both.
         /// iterations : int, optional
-        ///     How often the password is hashed: from 4096, the default, to 16384.
+        ///     Number of hash iterations, from 4096 (the default) to 16384.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If the password is empty, or a mechanism has no passwords.
+        ///     If the password is empty or a mechanism is not a SCRAM mechanism.
         /// UnacceptableCredentialError
-        ///     If the name is empty, or the number of iterations is not allowed.
+        ///     If the username is empty or `iterations` is out of range.
         /// ClusterAuthorizationFailedError
-        ///     If the user of this client lacks ALTER on the cluster.
+        ///     If the current user lacks the `ALTER` permission on the cluster.
         ///
         /// Examples
         /// --------
@@ -96,39 +100,46 @@ faces! {
             Ok(Call::new(async move { admin.set_password(&user, &password, &mechanisms, iterations).await }, nothing))
         }
 
-        /// Delete users with all their passwords. Connections that are open stay open.
+        /// Delete users and their credentials. Existing connections stay open.
         ///
         /// Parameters
         /// ----------
         /// names : str or list of str
+        ///     Users to delete.
         ///
         /// Raises
         /// ------
         /// ResourceNotFoundError
-        ///     If there is no such user.
+        ///     If a user does not exist.
         /// ClusterAuthorizationFailedError
-        ///     If the user of this client lacks ALTER on the cluster.
+        ///     If the current user lacks the `ALTER` permission on the cluster.
         fn delete_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_users(&names).await) }, nothing))
         }
 
-        /// List quotas.
+        /// List client quotas.
+        ///
+        /// Pass `"<default>"` as a user, client ID or IP address to select the default quota.
         ///
         /// Parameters
         /// ----------
-        /// user, client_id, ip : str, optional
-        ///     Only the quotas of this user, client id or address; "<default>" means those of all that have no quota
-        ///     of their own. By default all quotas.
+        /// user : str, optional
+        ///     Include only quotas for this user.
+        /// client_id : str, optional
+        ///     Include only quotas for this client ID.
+        /// ip : str, optional
+        ///     Include only quotas for this IP address.
         ///
         /// Returns
         /// -------
         /// list of Quota
+        ///     The matching quotas, or all quotas if no filter is given.
         ///
         /// Raises
         /// ------
         /// ClusterAuthorizationFailedError
-        ///     If the user of this client lacks DESCRIBE_CONFIGS on the cluster.
+        ///     If the current user lacks the `DESCRIBE_CONFIGS` permission on the cluster.
         #[pyo3(signature = (*, user=None, client_id=None, ip=None))]
         fn describe_quotas(&self, py, user: Option<String>, client_id: Option<String>, ip: Option<String>) -> Call {
             let admin = self.source()?.asker()?;
@@ -142,28 +153,36 @@ faces! {
             }))
         }
 
-        /// Change quotas: of a user, a client id, both together, or an address. Limits that are not named stay.
+        /// Update the quota for a user, a client ID, a combination of the two, or an IP address.
+        ///
+        /// Pass `"<default>"` as the name to update the default quota. Limits that you do not mention are left
+        /// unchanged.
         ///
         /// Parameters
         /// ----------
-        /// user, client_id, ip : str, optional
-        ///     At least one of them; "<default>" means all that have no quota of their own.
+        /// user : str, optional
+        ///     User that the quota applies to.
+        /// client_id : str, optional
+        ///     Client ID that the quota applies to.
+        /// ip : str, optional
+        ///     IP address that the quota applies to.
         /// set : dict of str to float, optional
-        ///     The new limits, by Kafka's names: `producer_byte_rate`, `consumer_byte_rate`, `request_percentage` and
-        ///     `controller_mutation_rate`; for an address `connection_creation_rate`.
-        /// delete : list of str, optional
-        ///     The limits to remove.
+        ///     Limits to set. Users and client IDs support `producer_byte_rate`, `consumer_byte_rate`,
+        ///     `request_percentage` and `controller_mutation_rate`. IP addresses support
+        ///     `connection_creation_rate`.
+        /// delete : str or list of str, optional
+        ///     Limits to remove.
         /// dry_run : bool, default False
-        ///     Whether the broker only checks the change.
+        ///     Validate the change without applying it.
         /// validate_only : bool, optional
-        ///     Another name for `dry_run`.
+        ///     Alias for `dry_run`.
         ///
         /// Raises
         /// ------
         /// InvalidRequestError
-        ///     If a limit is unknown, or not positive.
+        ///     If a limit is unknown or not positive.
         /// ClusterAuthorizationFailedError
-        ///     If the user of this client lacks ALTER_CONFIGS on the cluster.
+        ///     If the current user lacks the `ALTER_CONFIGS` permission on the cluster.
         ///
         /// Examples
         /// --------

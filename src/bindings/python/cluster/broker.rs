@@ -15,8 +15,12 @@ use strandline_python_source::brokers::Brokers;
 
 use crate::cluster::request_fault::RequestFault;
 
-/// One broker of a cluster; `cluster.brokers[0]`.
+/// A handle for controlling one broker of a `Cluster` and injecting faults into it.
 ///
+/// Get one from `Cluster.brokers` or `Cluster.broker`.
+///
+/// Examples
+/// --------
 /// >>> import strandline as sl
 /// >>> with sl.Cluster(brokers=3) as cluster:
 /// ...     topic = cluster.create_topic("flights", replication_factor=3)
@@ -67,26 +71,27 @@ impl Broker {
 
 #[pymethods]
 impl Broker {
-    /// Its node id.
+    /// The broker's node ID.
     #[getter]
     fn id(&self) -> PyResult<NodeId> {
         Ok(self.inner.get()?.1)
     }
 
-    /// Whether the broker runs; a paused broker counts as running.
+    /// Whether the broker is running. A paused broker counts as running.
     #[getter]
     fn is_running(&self) -> PyResult<bool> {
         Ok(self.now()?.is_up())
     }
 
-    /// The broker's state: `"running"`, `"paused"`, `"stopped"` (also after `kill`), or `"died"` if it ended
-    /// unexpectedly.
+    /// The broker's state: `"running"`, `"paused"`, `"stopped"` or `"died"`.
+    ///
+    /// Both `stop` and `kill` result in `"stopped"`. `"died"` means that the broker exited unexpectedly.
     #[getter]
     fn state(&self) -> PyResult<String> {
         Ok(self.now()?.to_string())
     }
 
-    /// Why the broker died; `None` if it did not.
+    /// The reason that the broker died, or `None` if it has not.
     #[getter]
     fn reason(&self) -> PyResult<Option<String>> {
         match self.now()? {
@@ -95,98 +100,104 @@ impl Broker {
         }
     }
 
-    /// The id of the broker's process; `None` if it has no process of its own, or does not run.
+    /// The broker's process ID, or `None` if it is not running in a separate process.
     #[getter]
     fn pid(&self) -> PyResult<Option<i32>> {
         let (brokers, id) = self.inner.get()?;
         brokers.local().pid(*id).map_err(errors::local)
     }
 
-    /// The exit status of the broker's process, as in `subprocess`: the exit code, or the negative number of the signal
-    /// that ended it. `None` if the broker has no process of its own, or the process still runs.
+    /// The exit code of the broker process, or `-N` if signal `N` terminated it.
+    ///
+    /// `None` if the process is still running or the cluster does not use `isolation="process"`.
     #[getter]
     fn exit_code(&self) -> PyResult<Option<i32>> {
         let (brokers, id) = self.inner.get()?;
         brokers.local().exit_code(*id).map_err(errors::local)
     }
 
-    /// The last lines of the log of the broker's process, also after its end; empty if it has no process of its own.
+    /// The most recent log lines from the broker process, available even after it exits.
+    ///
+    /// Empty unless the cluster uses `isolation="process"`.
     #[getter]
     fn log(&self) -> PyResult<Vec<String>> {
         let (brokers, id) = self.inner.get()?;
         brokers.local().log(*id).map_err(errors::local)
     }
 
-    /// End the broker at once, as `kill -9` would: it answers nothing more, hands over no partition and closes no
-    /// log.
+    /// Crash the broker, like `kill -9`.
     ///
-    /// A broker in a process of its own gets SIGKILL.
+    /// The broker stops responding immediately, without transferring leadership or closing its logs. With
+    /// `isolation="process"`, this sends SIGKILL.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the broker does not run.
+    ///     If the broker is not running.
     fn kill(&self, py: Python<'_>) -> PyResult<()> {
         self.wait(py, |brokers, id| async move { brokers.local().kill_broker(id).await })
     }
 
-    /// Stop the broker cleanly: other brokers first take over its partitions, and it closes its logs.
+    /// Shut down the broker gracefully, transferring leadership and closing its logs.
     ///
-    /// When this returns, the other brokers know that it has stopped, if a controller can reach them.
+    /// By the time this method returns, every broker that the controller can reach knows about the
+    /// shutdown.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the broker does not run, or is paused.
+    ///     If the broker is paused or not running.
     fn stop(&self, py: Python<'_>) -> PyResult<()> {
         self.wait(py, |brokers, id| async move { brokers.local().stop_broker(id).await })
     }
 
-    /// Start the broker again, with its data and on its ports; it serves requests when this returns.
+    /// Restart a stopped broker with the same data and ports.
     ///
-    /// Its replicas catch up afterwards: `cluster.wait_healthy()` waits for that.
+    /// Returns once the broker is serving requests. Call `Cluster.wait_healthy` to wait for its replicas to
+    /// catch up.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the broker runs.
+    ///     If the broker is already running.
     fn start(&self, py: Python<'_>) -> PyResult<()> {
         self.wait(py, |brokers, id| async move { brokers.local().start_broker(id).await })
     }
 
-    /// Refuse requests of one API with an error, to test how clients handle it.
+    /// Respond to matching requests with an error, to test how clients handle it.
     ///
-    /// Each response has the format of its API, so any client understands it. Requests between brokers are not
-    /// affected. A produce request with `acks=0` has no response: its connection is closed instead. All faults end when
-    /// the broker ends.
+    /// The errors are regular Kafka responses, so this works with any client. A produce request with
+    /// `acks=0` has no response, so its connection is closed instead. Inter-broker requests are not
+    /// affected. The fault is cleared when the broker stops.
     ///
     /// Parameters
     /// ----------
     /// api : str
-    ///     Kafka's name of the API: "Produce", "Fetch", "Metadata", ...
+    ///     Kafka API name, such as `"Produce"`, `"Fetch"` or `"OffsetCommit"`.
     /// error : str or int
-    ///     Kafka's name of the error, or its code.
+    ///     Kafka error name or code, such as `"NOT_ENOUGH_REPLICAS"`.
     /// times : int, optional
-    ///     The number of requests to refuse; by default all.
+    ///     Number of requests to affect. By default, the fault lasts until you end it.
     /// topic : str or Topic, optional
-    ///     Refuse only the part of a request that concerns this topic, and execute the rest. A fetch request concerns a
-    ///     topic if its response has data of it.
+    ///     Fail only the part of each request that involves this topic, and execute the rest. A fetch
+    ///     matches only if it would return data from the topic.
     /// client_id : str, optional
-    ///     Refuse only requests of this client.
+    ///     Match only requests from this client ID.
     ///
     /// Returns
     /// -------
     /// RequestFault
-    ///     It has the number of remaining requests, and can wait for the last one.
+    ///     A handle for waiting on the fault or ending it.
     ///
     /// Raises
     /// ------
     /// ValueError
-    ///     If a name is unknown.
+    ///     If the API or error name is unknown.
     /// InvalidRequestError
-    ///     If the API's response has no field for an error, or none for the error of one topic.
+    ///     If the API's response has no error field, or `topic` is given and it has no per-topic error
+    ///     field.
     /// RuntimeError
-    ///     If the broker does not run.
+    ///     If the broker is not running.
     ///
     /// Examples
     /// --------
@@ -212,17 +223,17 @@ impl Broker {
         RequestFault::new(py, self.open()?, api, error, times, (topic, client_id))
     }
 
-    /// Wait until the broker no longer runs, because it was stopped or killed, or has died.
+    /// Wait until the broker has stopped, been killed or died.
     ///
     /// Parameters
     /// ----------
     /// timeout : float, str or timedelta, default 30.0
-    ///     In seconds.
+    ///     Maximum time to wait, in seconds.
     ///
     /// Raises
     /// ------
     /// TimeoutError
-    ///     After `timeout`.
+    ///     If the timeout expires.
     #[pyo3(signature = (timeout=30.0))]
     fn wait_down(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
@@ -231,20 +242,20 @@ impl Broker {
         runtime::wait(py, async move { brokers.local().wait_down(id, within).await })?.map_err(errors::local)
     }
 
-    /// Freeze the broker until `resume`, as SIGSTOP would: it neither sends nor receives.
+    /// Freeze the broker until `resume` is called.
     ///
-    /// A broker in a process of its own gets SIGSTOP.
+    /// A paused broker neither sends nor receives data. With `isolation="process"`, this sends SIGSTOP.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the broker does not run.
+    ///     If the broker is not running.
     fn pause(&self) -> PyResult<()> {
         let (brokers, id) = self.open()?;
         brokers.local().pause_broker(id).map_err(errors::local)
     }
 
-    /// End a pause.
+    /// Resume a paused broker.
     fn resume(&self) -> PyResult<()> {
         let (brokers, id) = self.open()?;
         brokers.local().resume_broker(id).map_err(errors::local)
@@ -256,10 +267,10 @@ impl Broker {
     }
 }
 
-/// The network between the brokers of a cluster; `cluster.network`.
+/// Fault injection for the network between brokers, available as `Cluster.network`.
 ///
-/// Data that it holds back is not lost: it arrives when the network is healed, as with TCP. Clients can always reach
-/// every broker.
+/// As with TCP, data sent over a blocked link is delivered once the link is restored. Client
+/// connections are not affected.
 ///
 /// Examples
 /// --------
@@ -296,19 +307,19 @@ impl Network {
 
 #[pymethods]
 impl Network {
-    /// Cut all links between brokers of different groups: `partition({0}, {1, 2})`.
+    /// Create a network partition between groups of brokers.
     ///
-    /// Links within a group, and links of brokers that are in no group, stay as they are.
+    /// Links within a group are unchanged, as are the links of brokers that you do not list.
     ///
     /// Parameters
     /// ----------
     /// *groups : set of int
-    ///     Node ids.
+    ///     Node IDs on each side of the partition. For example, `partition({0}, {1, 2})` isolates broker 0.
     ///
     /// Raises
     /// ------
     /// ValueError
-    ///     If no broker has an id, or an id is in two groups.
+    ///     If a node ID is unknown or appears in more than one group.
     #[pyo3(signature = (*groups))]
     fn partition(&self, py: Python<'_>, groups: Vec<BTreeSet<NodeId>>) -> PyResult<()> {
         let brokers = self.open()?;
@@ -325,17 +336,19 @@ impl Network {
         self.change(py, move |links| links.partition(&groups))
     }
 
-    /// Cut one direction of a link: requests from `sender` do not reach `receiver`.
+    /// Block requests from one broker to another, in one direction only.
     ///
     /// Parameters
     /// ----------
-    /// sender, receiver : int
-    ///     Node ids.
+    /// sender : int
+    ///     Node ID of the broker whose requests are blocked.
+    /// receiver : int
+    ///     Node ID of the broker that stops receiving them.
     ///
     /// Raises
     /// ------
     /// ValueError
-    ///     If no broker has an id.
+    ///     If a node ID is unknown.
     fn block(&self, py: Python<'_>, sender: NodeId, receiver: NodeId) -> PyResult<()> {
         let brokers = self.open()?;
         let known = brokers.local().ids();
@@ -345,26 +358,27 @@ impl Network {
         self.change(py, move |links| links.block(sender, receiver))
     }
 
-    /// Delay everything that brokers send each other.
+    /// Add latency to all traffic between brokers.
     ///
-    /// Elections of a controller take longer. With more than 100 ms, set `controller.quorum.fetch.timeout.ms` and
-    /// `controller.quorum.election.timeout.ms` to many times the delay.
+    /// Latency slows down controller elections. For delays over 100 ms, set
+    /// `controller.quorum.fetch.timeout.ms` and `controller.quorum.election.timeout.ms` to many times the
+    /// delay.
     ///
     /// Parameters
     /// ----------
     /// seconds : float, str or timedelta
-    ///     0 ends the delay.
+    ///     Latency to add, or 0 to remove it.
     fn delay(&self, py: Python<'_>, #[pyo3(from_py_with = arg::seconds)] seconds: f64) -> PyResult<()> {
         let delay = convert::timeout(Some(seconds))?.unwrap_or(Duration::ZERO);
         self.change(py, move |links| links.delay(delay))
     }
 
-    /// Break connections between brokers at random.
+    /// Randomly drop connections between brokers.
     ///
     /// Parameters
     /// ----------
     /// probability : float
-    ///     The probability, from 0 to 1, that a write closes its connection.
+    ///     Probability, from 0 to 1, that each write closes its connection.
     fn drop(&self, py: Python<'_>, probability: f64) -> PyResult<()> {
         if !(0.0..=1.0).contains(&probability) {
             return Err(PyValueError::new_err(format!("probability is {probability}: it must be from 0 to 1")));
@@ -372,7 +386,7 @@ impl Network {
         self.change(py, move |links| links.break_at(probability))
     }
 
-    /// Open all links, and end delays and drops.
+    /// Restore all links, and stop adding latency and dropping connections.
     fn heal(&self, py: Python<'_>) -> PyResult<()> {
         self.change(py, Links::heal)
     }

@@ -12,15 +12,19 @@ use strandline_python_runtime::{Home, convert, errors, kinds};
 use strandline_python_source::brokers::Brokers;
 use strandline_python_source::time::{LAST, Time};
 
-/// The latest time that a `datetime` can represent.
-/// The clock of a cluster; `cluster.clock`.
+/// A cluster's clock, available as `Cluster.clock`.
 ///
-/// The clock of `Cluster(clock="manual")` is frozen until `advance` moves it. Everything that the broker does by time
-/// uses it: retention, compaction, session timeouts, the expiry of offsets, `log_append_time`. Clients still wait in
-/// the machine's time; clients that the cluster creates use its clock for the timestamps of their records.
+/// With `Cluster(clock="manual")`, time is frozen until you call `advance`. The clock drives all
+/// time-based broker behavior, including retention, compaction, session timeouts, offset expiration and
+/// log append times.
 ///
-/// >>> from strandline import Cluster
-/// >>> with Cluster(clock="manual", log_retention_hours=168) as cluster:
+/// Producers created by the cluster also use this clock for record timestamps. Client timeouts always
+/// use the system clock.
+///
+/// Examples
+/// --------
+/// >>> import strandline as sl
+/// >>> with sl.Cluster(clock="manual", log_retention_hours=168) as cluster:
 /// ...     topic = cluster.create_topic("flights")
 /// ...     with cluster.producer() as producer:
 /// ...         _ = producer.send("flights", "of last week")
@@ -41,33 +45,33 @@ impl Clock {
 
 #[pymethods]
 impl Clock {
-    /// The current time, as a `datetime` in UTC.
+    /// The current time as a UTC `datetime`.
     #[getter]
     fn now<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         convert::datetime(py, self.timestamp()?)
     }
 
-    /// The current time in milliseconds since 1970, the unit of message timestamps.
+    /// The current time in milliseconds since the Unix epoch, like a message timestamp.
     #[getter]
     fn timestamp(&self) -> PyResult<Timestamp> {
         Ok(self.inner.get()?.0.now())
     }
 
-    /// Advance the clock, and wait until everything that became due is done.
+    /// Advance a manual clock and wait for all tasks that become due.
     ///
-    /// Each due task runs once, at the new time, as if the cluster had been suspended meanwhile: no group member has
-    /// sent a heartbeat, and retention runs once. If one task schedules another at a later time, advance the clock
-    /// again.
+    /// The cluster behaves as if it had been suspended for the duration: group members miss their
+    /// heartbeats, and each periodic task, such as retention, runs once. If a task schedules follow-up work
+    /// for later, advance the clock again.
     ///
     /// Parameters
     /// ----------
-    /// duration : str, float or timedelta
-    ///     Text such as "90s", "15m", "12h" or "7d", seconds, or a `timedelta`.
+    /// duration : float, str or timedelta
+    ///     Amount of time to advance, in seconds or as a string such as `"90s"`, `"12h"` or `"7d"`.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the clock is not a manual one.
+    ///     If the cluster uses the system clock.
     fn advance(&self, py: Python<'_>, duration: &Bound<'_, PyAny>) -> PyResult<()> {
         let (time, brokers) = self.inner.get()?;
         let Time::Manual(clock) = time else {

@@ -11,18 +11,19 @@ use strandline_python_runtime::call::Call;
 use strandline_python_runtime::{Home, errors};
 use strandline_python_source::brokers::Brokers;
 
-/// The disk of one broker; `cluster.disk(1)`.
+/// Fault injection for a broker's disk, returned by `Cluster.disk`.
 ///
-/// Faults affect writes, and with `reads=True` also reads. Data that was read before stays valid, including tables that
-/// were read without a copy. A failed write leaves its first half on the disk, as a real disk may. Logs are read
-/// through memory maps: here a failed read is answered with the error, whereas a real disk that cannot read ends the
-/// process that touches the map (SIGBUS), and with it the broker.
+/// If its disk fails and other brokers can take over, the broker shuts down, as in Apache Kafka. Its
+/// `state` becomes `"died"`, and its `reason` explains why. A lone broker keeps running and fails the
+/// affected requests with `KafkaStorageError`. Faults persist across broker restarts until you call
+/// `heal`.
 ///
-/// If a disk fails, or is full, and other brokers can lead, the broker behaves like Apache Kafka's: it ends, and the
-/// others take over its partitions. `cluster.brokers[1].state` is then "died", and `reason` has the cause. A single
-/// broker keeps running, and refuses what it cannot write or read (`KafkaStorageError`) until the disk works again. A
-/// disk stays broken when its broker is started again, until it is healed.
+/// A failed write leaves the first half of its data on disk, simulating a torn write. Data that has
+/// already been read stays valid, including zero-copy tables. An injected read failure returns an
+/// error, whereas a real one would crash the broker with SIGBUS, because logs are memory-mapped.
 ///
+/// Examples
+/// --------
 /// >>> import strandline as sl
 /// >>> with sl.Cluster(brokers=3) as cluster:
 /// ...     topic = cluster.create_topic("flights", replication_factor=3, min_insync_replicas=2)
@@ -74,23 +75,23 @@ impl Disk {
 
 #[pymethods]
 impl Disk {
-    /// Let every write and sync fail from now on, with an I/O error.
+    /// Make disk operations fail with an I/O error.
     ///
     /// Parameters
     /// ----------
     /// files : str, optional
-    ///     Limits the fault to some files, by a pattern for the end of their paths ("*.log", "flights-0/*").
+    ///     Affect only files whose path ends with this pattern, such as `"*.log"` or `"flights-0/*"`.
     /// times : int, optional
-    ///     The number of calls that fail, for a running broker; by default they fail until `heal`.
+    ///     Number of operations to fail. By default, the fault lasts until `heal` is called.
     /// reads : bool, default False
-    ///     Whether reads fail too.
+    ///     Fail reads.
     /// writes : bool, default True
-    ///     Whether writes and syncs fail.
+    ///     Fail writes and fsyncs.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If `times` is given and the broker does not run.
+    ///     If `times` is given and the broker is not running.
     #[pyo3(signature = (files=None, times=None, reads=false, writes=true))]
     fn fail(
         &self,
@@ -109,26 +110,29 @@ impl Disk {
         self.breaks(py, breakage, files, times)
     }
 
-    /// Let the disk be full from now on: the broker refuses records, and keeps its reserve for everything else.
+    /// Simulate a full disk.
     ///
-    /// With `files` or `times`, those writes find no space, whatever they are for.
+    /// The broker rejects new records and uses its reserved space for other writes. With `files` or
+    /// `times`, every matching write fails with an out-of-space error, regardless of its purpose.
     ///
     /// Parameters
     /// ----------
-    /// files, times
-    ///     As in `fail`.
+    /// files : str, optional
+    ///     Affect only files whose path ends with this pattern, such as `"*.log"` or `"flights-0/*"`.
+    /// times : int, optional
+    ///     Number of operations to fail. By default, the fault lasts until `heal` is called.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If `times` is given and the broker does not run.
+    ///     If `times` is given and the broker is not running.
     #[pyo3(signature = (files=None, times=None))]
     fn fill(&self, py: Python<'_>, files: Option<String>, times: Option<u64>) -> PyResult<()> {
         let breakage = if files.is_none() && times.is_none() { Breakage::Filled } else { Breakage::Full };
         self.breaks(py, breakage, files, times)
     }
 
-    /// End all faults of this disk. Use `cluster.brokers[1].start()` to restart a broker that died of them.
+    /// Clear all faults on this disk. If the broker has died, restart it with `Broker.start`.
     fn heal(&self, py: Python<'_>) -> PyResult<()> {
         self.wait(py, |brokers, id| async move { brokers.local().heal_disk(id).await })
     }

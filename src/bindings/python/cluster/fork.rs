@@ -33,36 +33,35 @@ fn temporary_beside(data_dir: &Path) -> PyResult<TemporaryDir> {
 
 #[pymethods]
 impl Cluster {
-    /// Start an independent copy of this cluster, with everything that it has at this moment.
+    /// Start an independent copy of the cluster in its current state.
     ///
-    /// The copy has all records, groups with their offsets, transactions, users, permissions and configs. It can be changed
-    /// without an effect on this cluster, and the reverse. It shares the files of closed segments, which never change, so
-    /// it takes milliseconds and little space for any amount of data. Clients can go on writing meanwhile; the copy is as
-    /// of one moment through all partitions.
+    /// The fork contains all records, group offsets, transactions, users, ACLs and configs. It is
+    /// consistent across partitions, even if clients are writing. Immutable segment files are shared
+    /// instead of copied, so forking is fast and uses little disk space.
     ///
-    /// The clients of this cluster do not reach the copy. So its groups have no members, and transactions that were open
-    /// are aborted in it.
+    /// Later changes to one cluster do not affect the other. Existing clients stay connected to the
+    /// original, so the fork's groups have no members and its open transactions are aborted.
     ///
     /// Parameters
     /// ----------
-    /// data_dir : path-like, optional
-    ///     A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
-    ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
-    ///     what the copy has written to the object store.
-    /// topics : str, Topic or list of those, optional
-    ///     The topics to copy; by default all. Groups, users and permissions are always copied.
+    /// data_dir : str or path-like, optional
+    ///     New directory for the fork's data. Choose one on the same volume as the original to avoid
+    ///     copying files. By default, the fork uses a temporary directory, which is deleted on close along
+    ///     with anything that the fork wrote to the object store.
+    /// topics : str, Topic or list of str or Topic, optional
+    ///     Topics to include. Defaults to all topics. Groups, users and ACLs are always included.
     ///
     /// Returns
     /// -------
     /// Cluster
-    ///     The running copy, at an address of its own. It has a cluster id of its own, and the same passwords.
+    ///     The running fork. It has its own address and cluster ID, and the same passwords.
     ///
     /// Raises
     /// ------
     /// UnknownTopicOrPartitionError
     ///     If one of the topics does not exist.
     /// TimeoutError
-    ///     If a partition has no leader, because its brokers do not run.
+    ///     If a partition has no leader because its brokers are down.
     ///
     /// Examples
     /// --------

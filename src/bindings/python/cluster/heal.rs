@@ -9,15 +9,15 @@ use crate::cluster::Cluster;
 
 #[pymethods]
 impl Cluster {
-    /// End all faults: heal the network and the disks, end the faults of requests, and resume or start every broker.
+    /// Clear all network, disk and request faults, and resume or restart every broker.
     ///
-    /// Held requests are executed, and brokers advertise their own API versions again.
-    /// Replicas catch up afterwards: `wait_healthy` waits for that.
+    /// Held requests are executed, and brokers advertise their default API versions again. Call
+    /// `wait_healthy` to wait for replicas to catch up.
     ///
     /// Examples
     /// --------
-    /// >>> from strandline import Cluster
-    /// >>> with Cluster() as cluster:
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster:
     /// ...     cluster.brokers[0].kill()
     /// ...     cluster.heal()
     /// ...     cluster.brokers[0].state

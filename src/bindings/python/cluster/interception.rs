@@ -38,32 +38,32 @@ fn rows<'py>(py: Python<'py>, requests: &[LoggedRequest]) -> PyResult<Bound<'py,
 
 #[pymethods]
 impl Broker {
-    /// Hold requests of one API: the broker executes them when the fault ends.
+    /// Hold matching requests, and execute them only when the fault ends.
     ///
-    /// Later requests on the same connection wait too. If the client closes the connection first, for example because
-    /// it is killed or its request times out, the held request is never executed.
+    /// Later requests on the same connection also wait. If the client disconnects first, for example after
+    /// a crash or timeout, the held request is never executed.
     ///
     /// Parameters
     /// ----------
     /// api : str
-    ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
+    ///     Kafka API name, such as `"Produce"`, `"Fetch"` or `"OffsetCommit"`.
     /// times : int, optional
-    ///     The number of requests; by default all.
+    ///     Number of requests to affect. By default, the fault lasts until you end it.
     /// topic : str or Topic, optional
-    ///     Only requests that name this topic. The fault applies to the whole request.
+    ///     Match only requests that involve this topic. The fault applies to the entire request.
     /// client_id : str, optional
-    ///     Only requests of this client.
+    ///     Match only requests from this client ID.
     /// partition : int, optional
-    ///     Only requests that name this partition.
+    ///     Match only requests that involve this partition.
     /// min_offset : int, optional
-    ///     Only requests that commit, fetch or acknowledge this offset or a later one.
+    ///     Match only requests that commit, fetch or acknowledge this offset or a later one.
     /// skip : int, default 0
-    ///     How many of these requests pass first.
+    ///     Number of matching requests to let through before the fault takes effect.
     ///
     /// Returns
     /// -------
     /// RequestFault
-    ///     `wait()` returns when `times` requests are held, and `end()` releases them.
+    ///     A handle for waiting on the fault or ending it.
     ///
     /// Examples
     /// --------
@@ -100,20 +100,33 @@ impl Broker {
         )
     }
 
-    /// Execute requests of one API late. Later requests on the same connection wait too.
+    /// Delay matching requests before executing them.
+    ///
+    /// Later requests on the same connection also wait.
     ///
     /// Parameters
     /// ----------
     /// api : str
-    ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
+    ///     Kafka API name, such as `"Produce"`, `"Fetch"` or `"OffsetCommit"`.
     /// seconds : float, str or timedelta
-    ///     The delay of each request, by the system clock.
-    /// times, topic, client_id, partition, min_offset, skip
-    ///     Select the requests, as in `hold_requests`.
+    ///     Delay per request, measured by the system clock.
+    /// times : int, optional
+    ///     Number of requests to affect. By default, the fault lasts until you end it.
+    /// topic : str or Topic, optional
+    ///     Match only requests that involve this topic. The fault applies to the entire request.
+    /// client_id : str, optional
+    ///     Match only requests from this client ID.
+    /// partition : int, optional
+    ///     Match only requests that involve this partition.
+    /// min_offset : int, optional
+    ///     Match only requests that commit, fetch or acknowledge this offset or a later one.
+    /// skip : int, default 0
+    ///     Number of matching requests to let through before the fault takes effect.
     ///
     /// Returns
     /// -------
     /// RequestFault
+    ///     A handle for waiting on the fault or ending it.
     #[pyo3(signature = (api, seconds, times=None, topic=None, client_id=None, *, partition=None, min_offset=None, skip=0))]
     #[allow(clippy::too_many_arguments)]
     fn delay_requests(
@@ -141,18 +154,29 @@ impl Broker {
         )
     }
 
-    /// Execute requests of one API, and send their responses when the fault ends.
+    /// Execute matching requests, but hold their responses until the fault ends.
     ///
     /// Parameters
     /// ----------
     /// api : str
-    ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
-    /// times, topic, client_id, partition, min_offset, skip
-    ///     Select the requests, as in `hold_requests`.
+    ///     Kafka API name, such as `"Produce"`, `"Fetch"` or `"OffsetCommit"`.
+    /// times : int, optional
+    ///     Number of requests to affect. By default, the fault lasts until you end it.
+    /// topic : str or Topic, optional
+    ///     Match only requests that involve this topic. The fault applies to the entire request.
+    /// client_id : str, optional
+    ///     Match only requests from this client ID.
+    /// partition : int, optional
+    ///     Match only requests that involve this partition.
+    /// min_offset : int, optional
+    ///     Match only requests that commit, fetch or acknowledge this offset or a later one.
+    /// skip : int, default 0
+    ///     Number of matching requests to let through before the fault takes effect.
     ///
     /// Returns
     /// -------
     /// RequestFault
+    ///     A handle for waiting on the fault or ending it.
     #[pyo3(signature = (api, times=None, topic=None, client_id=None, *, partition=None, min_offset=None, skip=0))]
     #[allow(clippy::too_many_arguments)]
     fn hold_responses(
@@ -176,20 +200,32 @@ impl Broker {
         )
     }
 
-    /// Execute requests of one API, and close their connections instead of responding.
+    /// Execute matching requests, then close the connection instead of responding.
     ///
-    /// The client cannot know whether the work was done. A producer without idempotence writes its records again.
+    /// The client cannot tell whether the request succeeded, so a non-idempotent producer writes duplicates
+    /// when it retries.
     ///
     /// Parameters
     /// ----------
     /// api : str
-    ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
-    /// times, topic, client_id, partition, min_offset, skip
-    ///     Select the requests, as in `hold_requests`.
+    ///     Kafka API name, such as `"Produce"`, `"Fetch"` or `"OffsetCommit"`.
+    /// times : int, optional
+    ///     Number of requests to affect. By default, the fault lasts until you end it.
+    /// topic : str or Topic, optional
+    ///     Match only requests that involve this topic. The fault applies to the entire request.
+    /// client_id : str, optional
+    ///     Match only requests from this client ID.
+    /// partition : int, optional
+    ///     Match only requests that involve this partition.
+    /// min_offset : int, optional
+    ///     Match only requests that commit, fetch or acknowledge this offset or a later one.
+    /// skip : int, default 0
+    ///     Number of matching requests to let through before the fault takes effect.
     ///
     /// Returns
     /// -------
     /// RequestFault
+    ///     A handle for waiting on the fault or ending it.
     #[pyo3(signature = (api, times=None, topic=None, client_id=None, *, partition=None, min_offset=None, skip=0))]
     #[allow(clippy::too_many_arguments)]
     fn lose_responses(
@@ -213,12 +249,14 @@ impl Broker {
         )
     }
 
-    /// Begin an empty list of the requests of clients, which `requests` returns.
+    /// Start recording client requests, discarding any previous recording.
+    ///
+    /// Call `requests` to retrieve them.
     ///
     /// Parameters
     /// ----------
     /// enabled : bool, default True
-    ///     With `False` the broker keeps its list and stops adding to it.
+    ///     Pass `False` to stop recording and keep the requests recorded so far.
     #[pyo3(signature = (enabled=true))]
     fn record_requests(&self, py: Python<'_>, enabled: bool) -> PyResult<()> {
         let (brokers, id) = self.open()?;
@@ -226,21 +264,22 @@ impl Broker {
         runtime::wait(py, async move { local.record_requests(id, enabled).await })?.map_err(errors::local)
     }
 
-    /// Return the requests of clients since `record_requests`, as a table; the broker keeps the last 100,000.
+    /// Return the client requests received since `record_requests` was called.
     ///
     /// Parameters
     /// ----------
     /// start : int, default 0
-    ///     The number of the first request to return.
+    ///     Sequence number of the first request to return.
     ///
     /// Returns
     /// -------
     /// Requests
+    ///     A table of requests. The broker keeps the most recent 100,000.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If `record_requests` was not called since the broker started.
+    ///     If `record_requests` has not been called since the broker started.
     #[pyo3(signature = (start=0))]
     fn requests<'py>(&self, py: Python<'py>, start: u64) -> PyResult<Bound<'py, PyAny>> {
         let (brokers, id) = self.open()?;
@@ -252,15 +291,15 @@ impl Broker {
         names::requests::Requests.call(py, (rows(py, &requests)?,))
     }
 
-    /// Advertise only the API versions of an older release of Apache Kafka to clients.
+    /// Advertise only the API versions supported by an older Apache Kafka release.
     ///
-    /// A request in a newer version closes its connection, as it does in that release. Nothing else about the broker's
-    /// behaviour changes.
+    /// Like that release, the broker closes the connection if a client uses a newer version. Its behavior
+    /// is otherwise unchanged.
     ///
     /// Parameters
     /// ----------
     /// release : str or None
-    ///     From "2.1" to "4.3"; `None` for the broker's own versions.
+    ///     Kafka release, from `"2.1"` to `"4.3"`. `None` restores the default versions.
     ///
     /// Raises
     /// ------
@@ -282,16 +321,17 @@ impl Broker {
 
 #[pymethods]
 impl Cluster {
-    /// Remove one member from its group at once, as the timeout of its session would.
+    /// Remove a member from its group immediately, as if its session had timed out.
     ///
-    /// The other members keep their sessions, and get its partitions. Jobs that it has locked in a queue are released.
-    /// A member that still runs notices this at its next heartbeat or commit, and joins again.
+    /// Its partitions are reassigned to the other members, and any queue jobs that it has locked are
+    /// released. If the member is still running, it rejoins after its next heartbeat or commit.
     ///
     /// Parameters
     /// ----------
     /// group_id : str
+    ///     Group ID.
     /// member_id : str
-    ///     As in `cluster.group(group_id).describe().members`.
+    ///     ID of the member to remove, from `cluster.group(group_id).describe().members`.
     ///
     /// Raises
     /// ------

@@ -69,64 +69,75 @@ const OF_EACH: [&str; 8] = [
     "controller.listener.names",
     "controller.quorum.voters",
 ];
-/// A Kafka cluster in this process: a real broker that any Kafka client can connect to, started in milliseconds.
+/// An embedded Kafka-compatible cluster that starts in milliseconds.
 ///
-/// A cluster ends with `close()`, at the end of its `with` block, or with the interpreter; it first closes the
-/// producers and consumers that it created.
+/// The cluster runs real brokers, so any Kafka client can connect to its `bootstrap_servers`. It shuts
+/// down when you call `close()`, leave its `with` block or exit the interpreter. Any producers and
+/// consumers that it created are closed first.
 ///
 /// Parameters
 /// ----------
-/// data_dir : path-like, optional
-///     The folder for the data, in Apache Kafka's own layout. By default the data is in a temporary folder that is
-///     deleted when the cluster is closed, and nothing waits for the disk. With a URL such as "s3://BUCKET/FOLDER",
-///     all that the single broker acknowledges is in that object store, and a second start there ends the first.
+/// data_dir : str or path-like, optional
+///     Directory to store data in, using Apache Kafka's on-disk layout. Defaults to a temporary
+///     directory that is never fsynced and is deleted on close.
+///
+///     With a URL such as `"s3://BUCKET/PREFIX"`, a single broker stores all acknowledged data in that
+///     object store. Starting a second cluster on the same URL fences the first.
 /// brokers : int, default 1
-///     One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
-///     Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
-///     data is in `broker-<id>` in the data dir. `add_broker` and `remove_broker` change their number.
+///     Number of brokers. A single broker has node ID 1. Multiple brokers are numbered from 0, store
+///     their data in `broker-<id>` subdirectories, and replicate and elect leaders as in Apache Kafka.
+///     Resize a multi-broker cluster with `add_broker` and `remove_broker`.
 /// isolation : {"thread", "process"}, default "thread"
-///     With "process" each broker is a process of its own, with the same methods: `kill` sends SIGKILL, `stop` sends
-///     SIGTERM, `pause` and `resume` send SIGSTOP and SIGCONT. The broker processes end with this process, even if it
-///     is killed. Scans then use a socket, as with `connect`, and the clock is the machine's.
+///     Whether brokers run in this process or in child processes. With `"process"`, `Broker.kill`,
+///     `stop`, `pause` and `resume` send real signals, scans read over a socket, and the system clock
+///     is used. The child processes exit with their parent, even if it is killed.
 /// listen : str, default "127.0.0.1:0"
-///     The address that the broker binds. Port 0 picks a free port, which `bootstrap_servers` contains. Several brokers
-///     listen on the given port and the next ones.
+///     Address to listen on. Port 0 picks a free port. With a fixed port, multiple brokers use
+///     consecutive ports.
 /// clock : {"system", "manual"}, default "system"
-///     With "manual" the cluster has its own clock, which is frozen until `cluster.clock.advance("7d")` moves it. Use
-///     it to test time-dependent behaviour; see `Clock`.
+///     Use `"manual"` to test time-dependent behavior. Time is then frozen until you call
+///     `cluster.clock.advance`.
 /// tls : bool, default False
-///     Whether connections use TLS. The certificates are made for this cluster; `client_config` has what a client needs.
+///     Enable TLS with generated certificates. `client_config` returns the matching client settings.
 /// users : dict of str to str, optional
-///     Users with their passwords. Clients must then log in, by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512.
+///     Usernames mapped to passwords. When set, clients must authenticate with PLAIN, SCRAM-SHA-256 or
+///     SCRAM-SHA-512.
 /// protocols : list of str, optional
-///     More listeners on free ports, among "PLAINTEXT", "SSL", "SASL_PLAINTEXT" and "SASL_SSL". `tls` and `users` choose
-///     the main one. `client_config(protocol=...)` has what a client of each needs.
+///     Additional listeners to open on free ports: `"PLAINTEXT"`, `"SSL"`, `"SASL_PLAINTEXT"` or
+///     `"SASL_SSL"`. `tls` and `users` determine the main listener's protocol. Use
+///     `client_config(protocol=...)` to connect to the others.
 /// client_certificates : bool, default False
-///     Whether the listener "SSL" demands a certificate. `client_config` has one for each of the users.
+///     Require client certificates (mutual TLS) on the `"SSL"` listener. `client_config` provides a
+///     certificate for each user.
 /// acls : list of Acl, optional
-///     What the users may do; everything else is refused to them. The clients that the cluster itself creates may do
-///     everything. Without a list, so may the users.
+///     Permissions to grant to the users. Anything else is denied. If omitted, users have full access.
+///     Clients created by the cluster itself always have full access.
 /// schema_registry : bool, default False
-///     Whether the cluster has a registry of schemas at `schema_registry_url`, for the Avro, Protobuf and JSON Schema
-///     serializers of any client. It has the cluster's TLS, users and ACLs.
+///     Serve a schema registry for Avro, Protobuf and JSON Schema at `schema_registry_url`. It uses the
+///     cluster's TLS settings, users and ACLs.
 /// iceberg : bool, default False
-///     Whether topics can be Iceberg tables, for DuckDB, Spark, Trino and others: those with the config `iceberg.mode`. Their
-///     catalog is at `iceberg_catalog_url`, with the cluster's TLS, users and ACLs, and their files are in the folder
-///     `warehouse` of the data dir, unless `object.store.url` names another place.
-/// from_snapshot : path-like, optional
-///     A snapshot with which the cluster begins: see `Cluster.snapshot` and `Client.snapshot`. It is not changed.
-/// config, **configs
-///     Kafka's broker keys, as keywords with underscores (`num_partitions=4`), or with dots in the dict `config`. They
-///     override `listen` and `data_dir`. One key has another default than Kafka's: `group_initial_rebalance_delay_ms`
-///     is 0, so that the first consumer of a group does not wait three seconds for others.
+///     Expose topics that set `iceberg.mode` as Iceberg tables, for engines such as DuckDB, Spark and
+///     Trino. The catalog at `iceberg_catalog_url` uses the cluster's TLS settings, users and ACLs.
+///     Table files are stored at `object.store.url` if set, and otherwise under `warehouse` in the data
+///     directory.
+/// from_snapshot : str or path-like, optional
+///     Snapshot to start from, written by `Cluster.snapshot` or `Client.snapshot`. The snapshot is not
+///     modified.
+/// config : dict or path-like, optional
+///     Broker configuration, as a dict of Kafka config names or the path to a properties file. It takes
+///     precedence over `listen` and `data_dir`. Unlike in Kafka, `group.initial.rebalance.delay.ms`
+///     defaults to 0, so new consumer groups start immediately.
+/// **configs : ConfigValue
+///     Broker configuration as keyword arguments, with underscores instead of dots, such as
+///     `num_partitions=4`.
 ///
 /// Raises
 /// ------
 /// InvalidConfigError
-///     If a key is unknown or a value is invalid.
+///     If a config name is unknown or its value is invalid.
 /// KafkaStorageError
-///     If the data dir cannot be opened, or another broker uses it. If a broker has lost its data dir in an object
-///     store, later calls and `close` raise it too.
+///     If the data directory cannot be opened or is in use by another broker. Later calls, including
+///     `close`, also raise this error if the broker loses its data directory in an object store.
 /// OSError
 ///     If the address cannot be bound.
 ///
@@ -351,18 +362,18 @@ impl Cluster {
         Ok(Cluster::of(brokers, source))
     }
 
-    /// The addresses for clients: `host:port,...`, for any Kafka client in any language.
+    /// The comma-separated `host:port` addresses that any Kafka client can connect to.
     #[getter]
     fn bootstrap_servers(&self) -> PyResult<String> {
         Ok(self.inner.get()?.1.bootstrap())
     }
 
-    /// The URL of the schema registry: `http://host:port`, with several brokers one for each, separated by commas.
+    /// The schema registry URL. With multiple brokers, a comma-separated list of URLs.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If the cluster has none, because it was started without `schema_registry=True`.
+    ///     If the cluster was started without `schema_registry=True`.
     ///
     /// Examples
     /// --------
@@ -381,12 +392,12 @@ impl Cluster {
         }
     }
 
-    /// The URL of the catalog of Iceberg tables: `http://host:port`, or one for each broker, separated by commas.
+    /// The Iceberg REST catalog URL. With multiple brokers, a comma-separated list of URLs.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If the cluster has none, because it was started without `iceberg=True`.
+    ///     If the cluster was started without `iceberg=True`.
     ///
     /// Examples
     /// --------
@@ -405,23 +416,28 @@ impl Cluster {
         }
     }
 
-    /// Return the configuration with which a client connects to this cluster.
+    /// Return the settings that a client needs to connect to this cluster.
     ///
     /// Parameters
     /// ----------
     /// user : str, optional
-    ///     One of the cluster's `users`; by default the first one, if there are any.
-    /// style : {"strandline", "librdkafka", "java", "aiokafka", "kafka-python", "schema-registry"}, default "strandline"
-    ///     The client that takes the result as it is: `connect(**config)`, `confluent_kafka.Producer(config)`, the
-    ///     properties of a Java client, `AIOKafkaProducer(**config)`, `KafkaProducer(**config)`, and
-    ///     `SchemaRegistryClient(config)` of `confluent_kafka.schema_registry`. `connect` takes each of the first five.
+    ///     User to authenticate as. Defaults to the first of the cluster's `users`, if any.
+    /// style : str, default "strandline"
+    ///     Client library to format the settings for. `connect` accepts every style except the last.
+    ///
+    ///     - `"strandline"`: for `connect(**config)`.
+    ///     - `"librdkafka"`: for `confluent_kafka.Producer(config)`.
+    ///     - `"java"`: for Java client properties.
+    ///     - `"aiokafka"`: for `AIOKafkaProducer(**config)`.
+    ///     - `"kafka-python"`: for `KafkaProducer(**config)`.
+    ///     - `"schema-registry"`: for confluent-kafka's `SchemaRegistryClient(config)`.
     /// protocol : str, optional
-    ///     One of the cluster's `protocols`, for a client of that listener; by default the main listener.
+    ///     Listener to connect to, from the cluster's `protocols`. Defaults to the main listener.
     ///
     /// Returns
     /// -------
     /// dict
-    ///     The configuration, with the password.
+    ///     The client settings, including the password.
     ///
     /// Examples
     /// --------
@@ -449,8 +465,9 @@ impl Cluster {
         access::client_config(py, (protocol, &bootstrap), &brokers.access, user, style)
     }
 
-    /// The folder with the data, as a `pathlib.Path`, or its URL as text; a temporary folder is deleted when the cluster is
-    /// closed.
+    /// The data directory as a `pathlib.Path`, or as a URL string for an object store.
+    ///
+    /// A temporary directory is deleted when the cluster closes.
     #[getter]
     fn data_dir<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let data_dir = &self.inner.get()?.0.data_dir;
@@ -460,12 +477,11 @@ impl Cluster {
         }
     }
 
-    /// The number of bytes of deleted segments that are still held by tables.
+    /// The size in bytes of deleted segments that zero-copy tables still reference.
     ///
-    /// A table of a cluster in this process refers to the bytes of the log itself. It keeps them when retention,
-    /// compaction or the deletion of the topic unlinks their files. The disk space and memory are free again when the
-    /// last such table is dropped; until then this metric counts them. Brokers in processes of their own share no bytes
-    /// with tables: there it is 0.
+    /// A table read from an embedded cluster can point directly into the log files. If retention,
+    /// compaction or topic deletion removes those files, their disk space and memory are freed only after
+    /// the last such table is released. Always 0 with `isolation="process"`.
     #[getter]
     fn held_bytes(&self) -> PyResult<u64> {
         let (brokers, _) = self.inner.get()?;
@@ -475,15 +491,15 @@ impl Cluster {
         Ok(brokers.local().running().iter().map(|broker| broker.held_bytes()).sum())
     }
 
-    /// Return the metrics of all running brokers as a table: requests, traffic, partitions, groups with their lag.
+    /// Collect request, throughput, partition and consumer lag metrics from all running brokers.
     ///
-    /// The names are those of dashboards for Apache Kafka, and the same as on the page `/metrics` of a broker that was
-    /// started with `strandline serve --http`.
+    /// Metric names match common Apache Kafka dashboards and the `/metrics` endpoint of
+    /// `strandline serve --http`.
     ///
     /// Returns
     /// -------
     /// Metrics
-    ///     A table for pandas, polars and pyarrow, with a row for each value.
+    ///     A table with one row per sample, convertible to pandas, polars or pyarrow.
     ///
     /// Examples
     /// --------
@@ -501,55 +517,60 @@ impl Cluster {
         names::metrics::Metrics.call(py, (NativeBatch::new(table),))
     }
 
-    /// The cluster's clock: the machine's, or a manual one.
+    /// The cluster's clock, which you can advance if the cluster uses `clock="manual"`.
     #[getter]
     fn clock(&self) -> PyResult<Clock> {
         let (brokers, _) = self.inner.get()?;
         Ok(Clock::new(brokers.time().clone(), brokers.clone()))
     }
 
-    /// The brokers, in the order of their node ids; each can be stopped, killed, paused and started again.
+    /// The brokers, sorted by node ID. Each can be stopped, killed, paused and restarted.
     #[getter]
     fn brokers(&self) -> PyResult<Vec<Broker>> {
         let (brokers, _) = self.inner.get()?;
         Ok(brokers.local().ids().into_iter().map(|id| Broker::new(brokers.clone(), id)).collect())
     }
 
-    /// The network between the brokers, which can be cut and healed.
+    /// The network between the brokers, for injecting partitions and latency.
     #[getter]
     fn network(&self) -> PyResult<Network> {
         Ok(Network::new(self.inner.get()?.0.clone()))
     }
 
-    /// Return the disk of a broker, which can be broken and healed.
+    /// Return a broker's disk, for fault injection.
     ///
     /// Parameters
     /// ----------
     /// broker : int
-    ///     The broker's node id.
+    ///     Node ID of the broker.
+    ///
+    /// Returns
+    /// -------
+    /// Disk
+    ///     A handle for simulating I/O errors or a full disk.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If no broker has this id.
+    ///     If no broker has this ID.
     fn disk(&self, broker: NodeId) -> PyResult<Disk> {
         Disk::new(self.inner.get()?.0.clone(), broker)
     }
 
     /// Wait until the cluster is healthy.
     ///
-    /// Then every running broker can lead partitions, and every partition has a leader and all its running replicas in
-    /// sync.
+    /// A cluster is healthy when every running broker is eligible to lead, every partition has a leader,
+    /// and all replicas on running brokers are in sync. On timeout, the error lists the unmet conditions.
     ///
     /// Parameters
     /// ----------
     /// timeout : float, str or timedelta, default 30.0
-    ///     In seconds.
+    ///     Maximum time to wait, in seconds.
     ///
     /// Raises
     /// ------
     /// TimeoutError
-    ///     After `timeout`, with the conditions that do not hold.
+    ///     If the timeout expires.
     #[pyo3(signature = (timeout=30.0))]
     fn wait_healthy(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
@@ -558,21 +579,29 @@ impl Cluster {
         runtime::wait(py, async move { brokers.local().wait_healthy(within).await })?.map_err(local)
     }
 
-    /// Wait until a running broker leads a partition, and return the broker's node id.
+    /// Wait until a partition has a running leader.
     ///
     /// Parameters
     /// ----------
     /// topic : str or Topic
+    ///     Topic that the partition belongs to.
     /// partition : int, default 0
+    ///     Partition number.
     /// not_in : set of int, optional
-    ///     Node ids that do not count, such as that of the previous leader.
+    ///     Keep waiting while one of these node IDs is the leader. Pass the previous leader to wait for a
+    ///     failover.
     /// timeout : float, str or timedelta, default 30.0
-    ///     In seconds.
+    ///     Maximum time to wait, in seconds.
+    ///
+    /// Returns
+    /// -------
+    /// int
+    ///     The leader's node ID.
     ///
     /// Raises
     /// ------
     /// TimeoutError
-    ///     After `timeout`.
+    ///     If the timeout expires.
     ///
     /// Examples
     /// --------
@@ -602,18 +631,19 @@ impl Cluster {
         runtime::wait(py, waiting)?.map_err(local)
     }
 
-    /// Wait until every replica of a topic is in sync, including replicas on brokers that are down.
+    /// Wait until all of a topic's replicas are in sync, including those on stopped brokers.
     ///
     /// Parameters
     /// ----------
     /// topic : str or Topic
+    ///     Topic to wait for.
     /// timeout : float, str or timedelta, default 30.0
-    ///     In seconds.
+    ///     Maximum time to wait, in seconds.
     ///
     /// Raises
     /// ------
     /// TimeoutError
-    ///     After `timeout`.
+    ///     If the timeout expires.
     #[pyo3(signature = (topic, timeout=30.0))]
     fn wait_in_sync(
         &self,
@@ -627,8 +657,9 @@ impl Cluster {
         runtime::wait(py, async move { brokers.local().wait_in_sync(&topic, within).await })?.map_err(local)
     }
 
-    /// Close the producers and consumers that this cluster created, stop its brokers, and delete a temporary data dir;
-    /// a second call does nothing.
+    /// Close the cluster's producers and consumers, then stop its brokers.
+    ///
+    /// A temporary data directory is deleted. Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.closing(py, Ending::Call)?.wait(py).map(drop)
     }

@@ -14,9 +14,9 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors};
 use strandline_python_source::brokers::Brokers;
 
-/// An injected fault: requests that one broker refuses, holds or delays, or whose responses it holds or loses.
+/// A handle to a fault injected into a broker's request handling.
 ///
-/// Created by `cluster.brokers[0].fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
+/// Returned by `Broker.fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
 /// `lose_responses`.
 ///
 /// Examples
@@ -129,12 +129,12 @@ impl RequestFault {
 
 #[pymethods]
 impl RequestFault {
-    /// The number of requests that the fault will still affect; `None` if there is no limit.
+    /// The number of requests that the fault has yet to affect, or `None` if unlimited.
     ///
     /// Raises
     /// ------
     /// RuntimeError
-    ///     If the fault was ended, or the broker was restarted since.
+    ///     If the fault has been ended or the broker has restarted.
     #[getter]
     fn remaining(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         let (brokers, id, fault) = self.open()?;
@@ -142,21 +142,21 @@ impl RequestFault {
         runtime::wait(py, async move { local.refusals_left(id, fault).await })?.map_err(errors::local)
     }
 
-    /// Wait until the fault has affected the requested number of requests.
+    /// Wait until the fault has affected the number of requests given by `times`.
     ///
-    /// A request whose response is held or lost has been executed by then.
+    /// For `hold_responses` and `lose_responses`, this also waits until those requests have been executed.
     ///
     /// Parameters
     /// ----------
     /// timeout : float, str or timedelta, default 30.0
-    ///     In seconds.
+    ///     Maximum time to wait, in seconds.
     ///
     /// Raises
     /// ------
     /// TimeoutError
-    ///     After `timeout`.
+    ///     If the timeout expires.
     /// RuntimeError
-    ///     If the fault was ended, or the broker was restarted since.
+    ///     If the fault has been ended or the broker has restarted.
     #[pyo3(signature = (timeout=30.0))]
     fn wait(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
@@ -165,7 +165,7 @@ impl RequestFault {
         runtime::wait(py, async move { local.wait_refused(id, fault, within).await })?.map_err(errors::local)
     }
 
-    /// End the fault: held and delayed requests are executed, and held responses are sent.
+    /// End the fault, executing any held or delayed requests and sending any held responses.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
         let (brokers, id, fault) = self.open()?;
         let local = brokers.local().clone();

@@ -13,22 +13,31 @@ use crate::cluster::{Cluster, MAX_BROKERS, OF_EACH};
 
 #[pymethods]
 impl Cluster {
-    /// Start one more broker, and return it when it serves.
+    /// Add a broker to a multi-broker cluster and wait until it is serving requests.
     ///
-    /// It has the next node id, a free port and no replicas: `admin().balance()` gives it its share. A cluster that was
-    /// started with one broker cannot grow.
+    /// The broker uses the next node ID and a free port. It starts empty, so call `Admin.balance` to move
+    /// replicas onto it.
     ///
     /// Parameters
     /// ----------
-    /// config, **configs
-    ///     Broker keys for this broker alone, such as `broker_rack`. They last until the cluster is closed.
+    /// config : dict or path-like, optional
+    ///     Configuration for this broker only, as a dict of Kafka config names or the path to a properties
+    ///     file. It applies until the cluster is closed.
+    /// **configs : ConfigValue
+    ///     Broker configuration as keyword arguments, with underscores instead of dots, such as
+    ///     `broker_rack="b"`.
+    ///
+    /// Returns
+    /// -------
+    /// Broker
+    ///     The new broker.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If the cluster was started with one broker.
+    ///     If the cluster was started with a single broker.
     /// InvalidConfigError
-    ///     If a key is unknown or a value is invalid.
+    ///     If a config name is unknown or its value is invalid.
     ///
     /// Examples
     /// --------
@@ -62,32 +71,37 @@ impl Cluster {
         Ok(Broker::new(brokers, added.map_err(errors::local)?))
     }
 
-    /// Move all replicas of a broker to the others, stop it, and delete its data.
+    /// Move a broker's replicas elsewhere, then stop the broker and delete its data.
     ///
-    /// The broker may be down. If it is a voter of the metadata quorum, another broker gets its vote. At least two brokers
-    /// must remain. Afterwards positions in `brokers` differ from node ids: `broker(id)` finds a broker by its id.
+    /// If the broker is a voter in the metadata quorum, another broker replaces it. After a removal,
+    /// indexes into `brokers` may not match node IDs, so use `broker(id)` to look up a broker.
     ///
     /// Parameters
     /// ----------
     /// broker : int
-    ///     The broker's node id.
-    /// throttle, progress
-    ///     As in `Admin.balance`.
+    ///     Node ID of the broker to remove. It does not have to be running.
+    /// throttle : int or str, optional
+    ///     Limit reassignment traffic to this many bytes per second per broker, such as `"50MB"`. The
+    ///     throttle is removed when the moves complete.
     /// timeout : float, str, timedelta or None, default 300.0
-    ///     In seconds. The same call continues after a timeout.
+    ///     Maximum time to wait, in seconds. After a timeout, call this method again to resume.
+    /// progress : bool or callable, optional
+    ///     Pass `True` to show a tqdm progress bar, or a function to receive each `MoveProgress` update.
+    ///     The function runs on another thread, and an exception in it interrupts the call.
     ///
     /// Returns
     /// -------
     /// MovePlan
+    ///     The replica moves, and each broker's load before and after them.
     ///
     /// Raises
     /// ------
     /// InvalidReplicationFactorError
-    ///     If a partition has more replicas than brokers remain.
+    ///     If too few brokers would remain for a partition's replication factor.
     /// InvalidRequestError
-    ///     If no broker has this id, or fewer than two would remain.
+    ///     If no broker has this ID, or fewer than two brokers would remain.
     /// RequestTimedOutError
-    ///     After `timeout`.
+    ///     If the timeout expires.
     #[pyo3(signature = (broker, *, throttle=None, timeout=Some(300.0), progress=None))]
     #[pyo3(text_signature = "($self, broker, *, throttle=None, timeout=300.0, progress=None)")]
     fn remove_broker(
@@ -105,19 +119,24 @@ impl Cluster {
         moving.call(removing).wait(py)
     }
 
-    /// Return the broker with this node id.
+    /// Look up a broker by node ID.
     ///
     /// Parameters
     /// ----------
     /// broker : int
-    ///     Its node id.
+    ///     Node ID of the broker.
     /// id : int, optional
-    ///     Another name for `broker`.
+    ///     Alias for `broker`.
+    ///
+    /// Returns
+    /// -------
+    /// Broker
+    ///     A handle for controlling the broker.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If no broker has this id.
+    ///     If no broker has this ID.
     #[pyo3(signature = (broker=None, *, id=None))]
     fn broker(&self, broker: Option<NodeId>, id: Option<NodeId>) -> PyResult<Broker> {
         let id = either!(required broker, id)?;

@@ -57,20 +57,20 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
 
 #[pymethods]
 impl Cluster {
-    /// Write a snapshot of this cluster, as of one moment during this call.
+    /// Write a consistent point-in-time snapshot of the cluster.
     ///
-    /// It has what `fork` copies: records, groups, transactions, users, permissions and configs. Read it with `open_log`, and
-    /// start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile. Records that are only
-    /// in the object store are downloaded, so the snapshot does not depend on the store.
+    /// The snapshot contains records, groups, transactions, users, ACLs and configs. Clients can keep
+    /// writing while it is taken. Records in tiered storage are downloaded, so the snapshot is
+    /// self-contained. Read it with `open_log`, or restore it with `Cluster(from_snapshot=...)`.
     ///
     /// Parameters
     /// ----------
-    /// path : path-like
-    ///     A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced when the new one is
-    ///     complete. A folder on the volume of the data shares the files of closed segments. On another volume they are
-    ///     copied, except for those that the older snapshot has.
-    /// topics : str, Topic or list of those, optional
-    ///     The topics to copy; by default all.
+    /// path : str or path-like
+    ///     Directory or `.tar.zst` archive to create. An existing snapshot at this path is replaced once
+    ///     the new one is complete. A directory on the same volume as the cluster's data shares its closed
+    ///     segment files. On another volume, only segments missing from the existing snapshot are copied.
+    /// topics : str, Topic or list of str or Topic, optional
+    ///     Topics to include. Defaults to all topics.
     ///
     /// Examples
     /// --------
@@ -99,30 +99,34 @@ impl Cluster {
 
 #[pymethods]
 impl Client {
-    /// Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
+    /// Write a snapshot of any Kafka cluster, for use as a backup or test fixture.
     ///
-    /// It has the records with their offsets, timestamps and headers, the configs of the topics, the offsets and configs
-    /// of all kinds of groups, and the ACLs, quotas and users that this client may read. No cluster
-    /// returns passwords, so these users cannot log in until the new cluster sets new ones. A slice of production becomes
-    /// the fixture of a test: `Cluster(from_snapshot=...)`.
+    /// The snapshot preserves records with their offsets, timestamps and headers, along with topic configs,
+    /// group offsets and group configs. It also includes the ACLs, quotas and users that the client is
+    /// authorized to read. Restore it with `Cluster(from_snapshot=...)`.
+    ///
+    /// The Kafka protocol does not expose passwords, so restored users need new passwords before they can
+    /// authenticate.
     ///
     /// Parameters
     /// ----------
-    /// path : path-like
-    ///     A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced.
-    /// topics : str, Topic or list of those, optional
-    ///     The topics to copy; by default all but internal ones.
+    /// path : str or path-like
+    ///     Directory or `.tar.zst` archive to create. An existing snapshot at this path is replaced.
+    /// topics : str, Topic or list of str or Topic, optional
+    ///     Topics to include. Defaults to all except internal topics.
     /// mask : list of str or callable, optional
-    ///     What replaces personal details on the way. Names are those of fields of JSON values, as in `"card.number"`;
-    ///     `"key"` is the record's key, and `"header:user"` a header. Each text becomes a pseudonym, the same one wherever it
-    ///     comes again, and a number 0. A function gets the topic, the key and the value, and returns the new key and value as
-    ///     `bytes` or `None`. If it has a parameter `headers`, it also gets a list of their names and values, and returns the
-    ///     new one as third.
+    ///     Sensitive data to mask. A list can name JSON fields (`"card.number"`), the record key (`"key"`)
+    ///     and headers (`"header:user"`). Strings are replaced with consistent pseudonyms, and numbers with
+    ///     0.
+    ///
+    ///     A function is called as `mask(topic, key, value)` and returns the new `(key, value)`, each as
+    ///     `bytes` or `None`. If it has a `headers` parameter, it also receives the header pairs and
+    ///     returns `(key, value, headers)`.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If `mask` names a field or a header that no record has.
+    ///     If `mask` names a field or header that does not appear in any record.
     ///
     /// Examples
     /// --------
