@@ -4,7 +4,9 @@ import hashlib
 from pathlib import Path
 from typing import Any
 
+import deltalake
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import strandline as sl
@@ -125,3 +127,37 @@ def test_the_jobs_of_a_released_version_continue(version: str, moves: bool, tmp_
         assert texts(cluster, "running", ["n", "total"]) == sorted(expected["running"])
         assert texts(cluster, "visits", ["user", "window_start", "orders"]) == sorted(expected["visits"])
         assert texts(copy, "orders", ["offset", "n"]) == sorted(expected["copy"])
+
+
+@pytest.mark.parametrize("version", versions_with("views"))
+def test_views_and_exports_of_a_released_version_resume(version: str, tmp_path: Path) -> None:
+    # The release has processed the first 50 orders.
+    unpack(version, "views", tmp_path)
+    expected = EXPECTED[version]["views"]
+    lake = tmp_path / "lake"
+    schema = pa.schema({"id": pa.string(), "user": pa.string(), "amount": pa.int64()})
+    query = "SELECT user, sum(amount) AS total FROM latest.orders GROUP BY ALL"
+
+    def rows_of(table: str) -> list[list[str]]:
+        rows = cluster.sql(f"FROM {table}").fetchall()
+        return sorted([str(value) for value in row] for row in rows)
+
+    with sl.Cluster((tmp_path / "bucket").as_uri(), log_retention_ms=-1) as cluster:
+        assert rows_of("views.revenue") == expected["before"]
+        assert rows_of("shop.items") == expected["items"]
+        jobs = [
+            cluster.view("revenue", query, key="user", by="user"),
+            cluster.export("files", "orders", lake / "files", schema=schema, partition_by="user"),
+            cluster.export("copy", "orders", lake / "copy", schema=schema, format="delta", key="id"),
+        ]
+        assert [job.run(until="latest").written for job in jobs] == expected["idle"]
+        with cluster.producer() as producer:
+            for n in range(50, 100):
+                order = {"id": f"o{n % 30}", "user": f"u{n % 7}", "amount": n}
+                producer.send("orders", order, key=order["id"])
+        for job in jobs:
+            job.run(until="latest")
+        assert rows_of("views.revenue") == expected["revenue"]
+    assert sorted(pq.read_table(lake / "files")["amount"].to_pylist()) == expected["files"]
+    copy = deltalake.DeltaTable(lake / "copy").to_pyarrow_table(engine="datafusion")
+    assert sorted(copy["amount"].to_pylist()) == expected["copy"]
