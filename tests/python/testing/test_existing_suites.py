@@ -1,5 +1,6 @@
 """A project's own Kafka tests run with one line: `serve -- COMMAND`, `strandline_listen`, or `KafkaContainer`."""
 
+import itertools
 import os
 import signal
 import subprocess
@@ -7,7 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, Producer
+from confluent_kafka.admin import AdminClient
 from kafka import KafkaProducer
 
 import strandline as sl
@@ -15,20 +17,24 @@ from strandline.testing import KafkaContainer, RedpandaContainer
 from strandline.types import Acl
 from support import ROOT
 from support.brokers import free_port, strandline_binary
+from support.waiting import until
 
 pytest_plugins = ["pytester"]
 
-# Prints the variables, the error of the first request for a missing topic, and the records in another one.
-# librdkafka asks twice, and on a busy machine the second answer may have the topic. So it tries five topics.
+# Prints the error of the first request for a missing topic, the offset of a new record, and the registry's URL.
+# It sends Metadata v0 itself, because client libraries repeat the request and may report a later response.
 CLIENT = """
-import os, strandline as sl
-from confluent_kafka.admin import AdminClient
+import os, socket, struct, strandline as sl
 address = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
-admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
-asked = (admin.list_topics(f"missing-{os.getpid()}-{number}", timeout=60) for number in range(5))
-error = next(filter(None, (answer.topics.popitem()[1].error for answer in asked)), None)
+topic = f"missing-{os.getpid()}".encode()
+request = struct.pack(">hhihih", 3, 0, 1, -1, 1, len(topic)) + topic
+with socket.create_connection(address.split(":")) as connection, connection.makefile("rb") as stream:
+    connection.sendall(struct.pack(">i", len(request)) + request)
+    response = stream.read(*struct.unpack(">i", stream.read(4)))
+[code] = struct.unpack_from(">h", response, response.index(topic) - 4)
+error = {0: None, 3: "UNKNOWN_TOPIC_OR_PART"}[code]
 with sl.connect(address) as client, client.producer() as producer:
-    print(error and error.name(), producer.send("runs", "one").result().offset, os.environ.get("SCHEMA_REGISTRY_URL"))
+    print(error, producer.send("runs", "one").result().offset, os.environ.get("SCHEMA_REGISTRY_URL"))
 """
 
 
@@ -44,6 +50,20 @@ def test_a_command_gets_a_broker_that_answers_as_kafka_and_keeps_no_data(tmp_pat
     registry = f"--override=schema.registry.listener=http://127.0.0.1:{port}"
     out, err = serve(tmp_path, registry, "--", sys.executable, "-c", CLIENT).communicate()
     assert (out, list(tmp_path.iterdir())) == (f"UNKNOWN_TOPIC_OR_PART 0 http://127.0.0.1:{port}\n", []), err
+
+
+def test_librdkafka_reports_a_topic_that_is_being_created_as_unknown() -> None:
+    # librdkafka sends two requests, and on a busy machine the topic may appear between them.
+    names = (f"missing-{number}" for number in itertools.count())
+    with sl.Cluster(auto_create_topics_wait=False) as cluster:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+
+        def is_unknown() -> bool:
+            name = next(names)
+            error = admin.list_topics(name, timeout=60).topics[name].error
+            return error is not None and error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART
+
+        until("librdkafka reports an unknown topic", is_unknown)
 
 
 def test_a_command_keeps_the_data_dir_and_the_configs_that_are_given(tmp_path: Path) -> None:
