@@ -160,3 +160,21 @@ fn a_fork_of_one_broker_has_everything_and_is_independent() {
 fn a_fork_of_three_brokers_has_everything_and_is_independent() {
     run(forks_everything(windows::windows(&MemoryFs::new()), 3));
 }
+
+#[test]
+fn a_temporary_cluster_never_syncs_but_its_durable_fork_does() {
+    run(async {
+        let fs = MemoryFs::new();
+        let temporary = cluster(Arc::new(fs.clone()), 1).await;
+        assert_eq!(fs.syncs(), 0);
+        let options = ForkOptions { durable: true, ..ForkOptions::default() };
+        let fork = temporary.fork(Path::new("/fork"), &options).await.unwrap();
+        let after_copying = fs.syncs();
+        assert!(after_copying > 0);
+        fork.stop_all().await.unwrap();
+        let after_fork = fs.syncs();
+        assert!(after_fork > after_copying);
+        temporary.stop_all().await.unwrap();
+        assert_eq!(fs.syncs(), after_fork);
+    });
+}
