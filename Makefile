@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-fast test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -19,16 +19,22 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 # pip compiles no module in advance, so Python must keep those that it compiles.
 unexport PYTHONDONTWRITEBYTECODE
 
+COMMA := ,
 VENV := .venv
 BIN := $(VENV)/$(if $(EXE),Scripts,bin)
 BUILDER := $(VENV)/.build
 TOOLS := $(VENV)/.dev
 INSTALLED := $(VENV)/.installed
+# While this file exists, every target uses an editable install.
+EDITABLE := $(VENV)/.editable
 DUCKDB := $(VENV)/.duckdb/.complete
 OLD_PYTEST := $(VENV)/.oldest-pytest/.complete
 # All crates, with the features that let the tests and their wheel share what is compiled.
 ALL := --workspace --features test-util
-SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src python -type f -not -name '*.pyc')
+RUST_SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src -type f)
+PYTHON_SOURCES := $(shell find python -type f -not -name '*.pyc' -not -name '*.so')
+# Huge pages make rustc faster. This is set only for builds, because other programs with jemalloc read it too.
+FAST_RUSTC := $(if $(wildcard /sys/kernel/mm/transparent_hugepage),MALLOC_CONF=thp:always$(COMMA)metadata_thp:always)
 PY := python tests notebooks packaging
 # The site cuts off longer lines of the examples.
 EXAMPLES := --line-length 88 README.md docs
@@ -52,12 +58,22 @@ pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadf
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-demo: $(INSTALLED) ## send a year of flights through three brokers, of which one is killed half way
-	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
+prerequisites:
+	@PYTHON=$(PYTHON) tests/prerequisites.sh
+
+demo: prerequisites $(INSTALLED) ## stream a year of flight data through three brokers, killing one midway
+	@echo "demo: this build is not optimized, so it is several times slower than the one that pip installs"
 	$(BIN)/strandline demo --brokers 3
 
+develop: prerequisites $(TOOLS) ## install the package in editable mode, so that Python changes need no build
+	@[ -e $(EDITABLE) ] || { rm -f $(INSTALLED) && touch $(EDITABLE); }
+	@$(MAKE) --no-print-directory --silent $(INSTALLED)
+
+test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every feature, in about two minutes
+	$(call pytest,not peer and not long) @tests/fast.txt
+
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
-test: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries ## run the tests that need only Rust and Python
+test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries ## run the tests that need only Rust and Python
 	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	status=0; $(MAKE) --no-print-directory test-python || status=1; \
 	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
@@ -72,7 +88,7 @@ test-rust: test-binaries ## run the tests of the Rust code
 	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
 
 test-binaries:
-	cargo test $(LOCKED) $(ALL) --no-run
+	$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
 
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long)
@@ -121,9 +137,9 @@ verify: $(TOOLS) ## check the format, lints, Python types, each set of features,
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
 	$(BIN)/ruff format --check $(EXAMPLES)
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache
-	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
+	$(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	for features in '' --no-default-features; do \
-	  PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
+	  $(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
 
 doc: $(BUILDER) ## build the documentation of the crates, and check its links
@@ -164,7 +180,7 @@ pictures: $(TOOLS) $(INSTALLED) ## take the pictures of the console in docs/pict
 	PYTHONPATH=tests $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created
-	rm -rf $(VENV) .peers dist site .cache LICENSE-THIRD-PARTY $(CARGO_TARGET_DIR)
+	rm -rf $(VENV) .peers dist site .cache LICENSE-THIRD-PARTY python/strandline/*.so $(CARGO_TARGET_DIR)
 
 include packaging/release.mk
 
@@ -186,11 +202,12 @@ $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
 # This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
 # tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
-$(INSTALLED): $(BUILDER) $(SOURCES)
-	$(BIN)/python -m pip install -q --no-compile '.[frames,demo]' duckdb -C build-args='$(BUILD_ARGS)' && touch $@
+$(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,demo]'
+$(INSTALLED): $(BUILDER) $(RUST_SOURCES) $(if $(wildcard $(EDITABLE)),,$(PYTHON_SOURCES)) | prerequisites
+	@$(FAST_RUSTC) tests/install.sh package $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
 
 $(MIRROR_MAKER): tests/peers/mirror-maker.xml
 	mvn -q -B -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(@D) && touch $@
 
 $(RELEASED):
-	tests/install.sh released $(RELEASE) $@
+	$(FAST_RUSTC) tests/install.sh released $(RELEASE) $@

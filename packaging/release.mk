@@ -30,7 +30,7 @@ wheel-windows: $(BUILDER) notices ## build the wheel for Windows with MinGW in d
 	PYTHON=$(BIN)/python tests/wheels/try_windows.sh $(call newest,strandline-*-win_amd64.whl)
 
 # The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
-HOST := $(shell rustc -vV | sed -n 's/^host: //p')
+HOST := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux2014,$(if $(findstring musl,$(HOST)),--compatibility musllinux_1_2))
 TRY := $(PYTHON) tests/wheels/try_installed.py
 

@@ -2,6 +2,7 @@
 # Installs what the targets of the Makefile need. Only `system` installs anything outside the checkout.
 #
 #   install.sh venv                  the virtual environment, with what builds a wheel
+#   install.sh package ARGUMENTS     this package, with pip, showing the progress of the build
 #   install.sh released COMMIT FILE  the binary of an earlier commit
 #   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
 #   install.sh postgres VERSION      that version of PostgreSQL
@@ -14,9 +15,21 @@ if [ "${OS:-}" = Windows_NT ]; then bin=.venv/Scripts; else bin=.venv/bin; fi
 has() { command -v "$1" >/dev/null; }
 
 venv() {
-  [ -x $bin/python ] || "${PYTHON:-python3}" -m venv .venv
+  [ -x $bin/pip ] || "${PYTHON:-python3}" -m venv .venv
   $bin/python -m pip install -q 'pip>=25.1'
   $bin/python -m pip install -q --group build
+}
+
+package() {
+  local log=.venv/install.log line crates=0
+  echo "Building strandline. The first build compiles about 350 crates. Full output: $log"
+  # pip shows the compiler's output only with --verbose, among hundreds of other lines.
+  $bin/python -u -m pip install --verbose --no-compile "$@" 2>&1 | tee $log | while read -r line; do
+    case $line in
+      Compiling*) printf '%3d:%02d  [%d] %s\n' $((SECONDS / 60)) $((SECONDS % 60)) $((++crates)) "${line%% (*}" ;;
+      Blocking* | Collecting* | Downloading\ crates* | Installing\ collected*) echo "        ${line%% (*}" ;;
+    esac
+  done || { grep -v '^ *Compiling' $log | tail -n 100 >&2 && exit 1; }
 }
 
 released() {
@@ -114,6 +127,6 @@ system() {
 }
 
 case ${1:-} in
-  venv | released | peers | postgres | system) "$@" ;;
-  *) sed -n '2,8s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
+  venv | package | released | peers | postgres | system) "$@" ;;
+  *) sed -n '2,9s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
 esac
