@@ -193,7 +193,7 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     needs("pyarrow", "a pipeline")
     from strandline.pipeline._changelogs import checked_schema
 
-    fields, keys = checked_schema(schema), _columns("key", key)
+    fields, keys = checked_schema(schema), _column_names("key", key)
     for name in keys:
         if name not in fields.names or fields.field(name).type.num_fields:
             sentence = f"key is {key!r}: it must name columns of the schema that are not nested, among {fields.names}"
@@ -214,7 +214,7 @@ def sessions(gap: Duration, *, by: str | list[str], longest: Duration | None = N
         A session ends this long after its first row at the latest. Without it, a key without pauses fills the memory.
     """
     return Sessions(
-        _positive("gap", gap), _columns("by", by), None if longest is None else _positive("longest", longest)
+        _positive("gap", gap), _column_names("by", by), None if longest is None else _positive("longest", longest)
     )
 
 
@@ -225,7 +225,7 @@ def _positive(name: str, duration: Duration) -> int:
     return count
 
 
-def _columns(name: str, given: object) -> list[str]:
+def _column_names(name: str, given: object) -> list[str]:
     names: list[Any] = [*given] if isinstance(given, list | tuple) else [given]
     if {*map(type, names)} != {str}:
         sentence = f"{name} is {given!r}: it must be the name of a column, or a list of names"

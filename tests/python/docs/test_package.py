@@ -112,3 +112,11 @@ def test_the_command_loads_the_extension_module_alone() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, f"strandline {strandline.__version__}\n"), done.stderr
+
+
+def test_no_submodule_replaces_a_definition_of_its_package() -> None:
+    """Importing a submodule assigns it to an attribute of the package."""
+    for init in Path(strandline.__file__).parent.rglob("__init__.py"):
+        defined = re.findall(r"^(?:def |class )?(\w+)(?:[(:]| =)", init.read_text(), re.MULTILINE)
+        submodules = {file.stem for file in init.parent.glob("*.py")}
+        assert submodules.isdisjoint(defined), init
