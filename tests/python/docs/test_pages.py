@@ -3,8 +3,31 @@
 import ast
 import re
 
+import pytest
+
 from support import ROOT
 from support.manual import DOCS, FENCE, PAGES, blocks, name_of
+
+# Common search terms, and the page that each should lead to.
+SEARCH_TERMS = {
+    "atomic": "transactions.md",
+    "checkpoint": "architecture.md",
+    "disaster recovery": "second-site.md",
+    "event time": "late-rows.md",
+    "fsync": "durability.md",
+    "idempotent": "delivery.md",
+    "schema evolution": "schemas.md",
+    "stream processing": "pipelines.md",
+    "watermark": "late-rows.md",
+}
+
+
+@pytest.mark.parametrize(("term", "page"), SEARCH_TERMS.items())
+def test_search_term_appears_in_a_heading(term: str, page: str) -> None:
+    """The site's search ranks matches in headings above matches in body text."""
+    prose = FENCE.sub("", (DOCS / page).read_text())
+    headings = re.findall(r"^#+ (.*)", prose, re.MULTILINE)
+    assert term in "\n".join(headings).lower()
 
 
 def test_each_link_leads_to_a_file() -> None:
