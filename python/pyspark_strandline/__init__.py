@@ -1,4 +1,4 @@
-"""Topics for Spark: `spark.read.format("strandline")`. Spark finds a data source by this package's name."""
+"""The Spark data source for `spark.read.format("strandline")`. Spark discovers it by package name."""
 
 from strandline.scan._spark_source import TopicDataSource as DefaultSource
 

@@ -1,42 +1,50 @@
-"""The pytest plugin: a real Kafka broker, in this process, as a fixture.
+"""A pytest plugin that provides an embedded Kafka-compatible broker as a fixture.
 
-pytest finds it by itself. Importing it takes no noticeable time: strandline is loaded, and the broker started, when a
-test first uses a fixture.
+pytest discovers the plugin automatically. Strandline is not imported, and no broker starts, until a
+test uses one of these fixtures:
 
-| fixture | scope | what it is |
+| Fixture | Scope | Value |
 |---|---|---|
-| `kafka_cluster` | session | a `strandline.Cluster` |
-| `kafka_bootstrap` | session | its address for any client, "127.0.0.1:port" |
-| `kafka_schema_registry` | session | the URL of its schema registry, for the serializers of any client |
-| `kafka_topic` | test | a new topic, a `strandline.testing.KafkaTopic`: a `str` that is its name |
-| `kafka_topic_factory` | test | creates topics for this test: `kafka_topic_factory("dead-letters", num_partitions=2)` |
-| `kafka_producer` | test | a `strandline.Producer` with `linger.ms` 0, because a test waits for each of its records |
-| `kafka_consumer` | test | a `strandline.Consumer` of `kafka_topic`, from its start; iteration stops at its end |
-| `kafka_explore` | test | `strandline.explore.explore`, which fails the test if a fault makes a program lose work |
-| `kafka_replay` | test | `strandline.explore.replay`: what two versions of a program write differently |
+| `kafka_cluster` | session | A `strandline.Cluster` |
+| `kafka_bootstrap` | session | The cluster's `host:port` address, for any Kafka client |
+| `kafka_schema_registry` | session | The schema registry URL |
+| `kafka_topic` | function | A new topic, as a `strandline.testing.KafkaTopic` (a `str` subclass) |
+| `kafka_topic_factory` | function | Creates more topics: `kafka_topic_factory("dead-letters", num_partitions=2)` |
+| `kafka_producer` | function | A `strandline.Producer` that sends immediately (`linger.ms=0`) |
+| `kafka_consumer` | function | A `strandline.Consumer` that reads `kafka_topic` from beginning to end |
+| `kafka_explore` | function | Runs `strandline.explore.explore`, and fails the test on any finding |
+| `kafka_replay` | function | Runs `strandline.explore.replay` to compare two versions of a program |
 
-Each fixture also has a name with `strandline_` in place of `kafka_`, for projects that have their own `kafka_cluster`.
+Every fixture is also available with a `strandline_` prefix, for projects that define their own
+`kafka_` fixtures.
 
-Options, for `[tool.pytest.ini_options]` in pyproject.toml: `strandline_config` (a list of KEY=VALUE, the broker's
-keys), `strandline_topic_config` (the same for the topics of the fixtures), `strandline_topic_partitions`,
-`strandline_fresh`, and `strandline_listen`: an address at which one broker runs from before the collection on.
+Set project-wide options under `[tool.pytest.ini_options]` in pyproject.toml:
 
-`@pytest.mark.kafka(fresh=True)` gives a test an empty cluster of its own; `strandline_fresh = true` does so for all.
-`@pytest.mark.kafka(config={...}, topic_config={...}, num_partitions=n)` configures another cluster, or another topic,
-for one test, a class or a module; its values are added to the options. Tests with the same config share one cluster.
-`tls=True` and `users={"app": "secret"}` protect it: `kafka_cluster.client_config("app")` has what a client needs.
-`acls=[Acl(...)]` says what the users may do. `brokers=3` gives it several brokers.
-`seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
-With `clock="manual"` a test has its own cluster and controls its time: `kafka_cluster.clock.advance("7d")`.
+- `strandline_config`: broker configs, as a list of `KEY=VALUE` strings.
+- `strandline_topic_config`: configs for fixture topics, in the same format.
+- `strandline_topic_partitions`: number of partitions in fixture topics.
+- `strandline_fresh`: give every test its own empty cluster.
+- `strandline_listen`: start a broker at this fixed address before test collection.
 
-After each test the faults that it has left are ended, and brokers that are down are started again. Its group
-members are removed, and its open transactions are aborted. When a test gets another `kafka_cluster` than the last one,
-also because that was closed, the fixtures that depend on it are set up again.
+Use `@pytest.mark.kafka(...)` to extend these options for a test, class or module. Tests with the
+same configuration share a cluster.
 
-Under pytest-xdist each worker has its own clusters, and a seed is called once for all workers. When a test fails, its
-report has a section with the last records of its topics.
+- `fresh=True` gives the test its own empty cluster.
+- `brokers`, `config`, `topic_config` and `num_partitions` configure the cluster and its topics.
+- `tls=True`, `users={"app": "secret"}` and `acls=[Acl(...)]` enable security. Connect with
+  `kafka_cluster.client_config("app")`.
+- `seed=load_orders` populates a cluster once, and gives each test its own fork.
+- `clock="manual"` gives the test its own cluster with a frozen clock. Move it with
+  `kafka_cluster.clock.advance("7d")`.
 
-pytest loads this module in every run, so it uses nothing that pytest 6 and pluggy 0.13 lack.
+After each test, the plugin clears injected faults, restarts stopped brokers, removes leftover group
+members and aborts open transactions. Whenever `kafka_cluster` changes between tests, fixtures that
+depend on it are set up again. A failed test's report shows the last records in its topics.
+
+With pytest-xdist, each worker has its own clusters, and each seed function runs once across all
+workers.
+
+pytest imports this module in every run, so it must stay compatible with pytest 6 and pluggy 0.13.
 """
 
 from __future__ import annotations
@@ -116,11 +124,11 @@ _TOPICS = "Kafka topics of this test"
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Declare the options of pyproject.toml."""
-    parser.addini("strandline_config", "broker keys of kafka_cluster: a list of KEY=VALUE", type="linelist")
-    parser.addini("strandline_topic_config", "topic keys of kafka_topic: a list of KEY=VALUE", type="linelist")
-    parser.addini("strandline_topic_partitions", "how many partitions kafka_topic has (default: 1)", default="1")
-    parser.addini("strandline_fresh", "whether each test gets an empty cluster of its own", type="bool", default=False)
-    parser.addini("strandline_listen", "HOST:PORT of a broker that runs from before the collection to the end")
+    parser.addini("strandline_config", "Broker configs for kafka_cluster, one KEY=VALUE per line", type="linelist")
+    parser.addini("strandline_topic_config", "Topic configs for kafka_topic, one KEY=VALUE per line", type="linelist")
+    parser.addini("strandline_topic_partitions", "Number of partitions in kafka_topic (default: 1)", default="1")
+    parser.addini("strandline_fresh", "Give every test its own empty cluster", type="bool", default=False)
+    parser.addini("strandline_listen", "Start a session-wide broker at this HOST:PORT before test collection")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -144,9 +152,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "kafka(fresh=False, brokers=1, config={}, topic_config={}, num_partitions=n, clock='system', tls=False, "
-        "users={}, acls=[], seed=function): whether the test has an empty cluster of its own, its number of brokers, "
-        "the broker and topic keys, by Kafka's names, the partitions, the clock ('system' or 'manual'), TLS, the users "
-        "with their passwords, what they may do, and what fills the cluster of this test's Kafka fixtures",
+        "users={}, acls=[], seed=function): configure this test's Kafka fixtures. fresh=True uses a new, empty "
+        "cluster. config and topic_config take Kafka broker and topic configs. clock='manual' freezes time. tls, "
+        "users and acls enable security. seed is a function that populates the cluster.",
     )
 
 
@@ -248,7 +256,7 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
 
 @pytest.fixture(scope="session")
 def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
-    """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
+    """An embedded `strandline.Cluster`. Parametrize it indirectly with a dict to set broker configs."""
     # pytest has no public way to end a fixture early. It keeps the error of a failed setup until then.
     own: Any = request
     _kafka_run.kept = None, (finish := lambda: own._fixturedef.finish(own))
@@ -270,15 +278,16 @@ def _own_cluster(spec: ClusterSpec, session: pytest.Session, run: _Run) -> Clust
 
 @pytest.fixture(scope="session")
 def kafka_cluster(strandline_cluster: Cluster) -> Cluster:
-    """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
+    """An embedded `strandline.Cluster`. Parametrize it indirectly with a dict to set broker configs."""
     return strandline_cluster
 
 
 @pytest.fixture
 def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
-    """Run a program with a fault at each of its points, and fail if it loses or doubles work; returns the report.
+    """A function that crash-tests a program, and fails the test if its delivery guarantee is violated.
 
-    It takes the arguments of `strandline.explore.explore`. The cluster has the configs and the seed of the marker.
+    It accepts the arguments of `strandline.explore.explore` and returns the report. The cluster uses
+    the configs and seed from the test's `kafka` marker.
     """
     from strandline.explore import explore
 
@@ -302,9 +311,10 @@ def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Call
 
 @pytest.fixture
 def strandline_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
-    """Run two versions of a program on forks of a snapshot, and return what they wrote differently.
+    """A function that runs two versions of a program on a snapshot and returns their differences.
 
-    It takes the arguments of `strandline.explore.replay`. A snapshot's cluster has the configs of the marker.
+    It accepts the arguments of `strandline.explore.replay`. A cluster restored from a snapshot uses the
+    configs from the test's `kafka` marker.
     """
     from strandline.explore import replay
 
@@ -319,13 +329,21 @@ def strandline_replay(request: pytest.FixtureRequest) -> Callable[..., Differenc
 
 @pytest.fixture
 def kafka_explore(strandline_explore: Callable[..., Report]) -> Callable[..., Report]:
-    """Run a program with a fault at each of its points, and fail if it loses or doubles work; returns the report."""
+    """A function that crash-tests a program, and fails the test if its delivery guarantee is violated.
+
+    It accepts the arguments of `strandline.explore.explore` and returns the report. The cluster uses
+    the configs and seed from the test's `kafka` marker.
+    """
     return strandline_explore
 
 
 @pytest.fixture
 def kafka_replay(strandline_replay: Callable[..., Differences]) -> Callable[..., Differences]:
-    """Run two versions of a program on forks of a snapshot, and return what they wrote differently."""
+    """A function that runs two versions of a program on a snapshot and returns their differences.
+
+    It accepts the arguments of `strandline.explore.replay`. A cluster restored from a snapshot uses the
+    configs from the test's `kafka` marker.
+    """
     return strandline_replay
 
 

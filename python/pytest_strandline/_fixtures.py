@@ -27,25 +27,25 @@ __all__ += ["_kafka_topics"]
 
 @pytest.fixture(scope="session")
 def kafka_bootstrap(kafka_cluster: Cluster) -> str:
-    """The address of `kafka_cluster`, for any Kafka client."""
+    """The bootstrap servers of `kafka_cluster`, for use with any Kafka client."""
     return kafka_cluster.bootstrap_servers
 
 
 @pytest.fixture(scope="session")
 def strandline_bootstrap(strandline_cluster: Cluster) -> str:
-    """The address of `strandline_cluster`, for any Kafka client."""
+    """The bootstrap servers of `strandline_cluster`, for use with any Kafka client."""
     return strandline_cluster.bootstrap_servers
 
 
 @pytest.fixture(scope="session")
 def kafka_schema_registry(kafka_cluster: Cluster, _kafka_run: _Run) -> str:
-    """The URL of the schema registry of `kafka_cluster`: its subjects stay until the cluster is stopped."""
+    """The schema registry URL of `kafka_cluster`. Registered schemas persist until the cluster stops."""
     return _registry(kafka_cluster, _kafka_run)
 
 
 @pytest.fixture(scope="session")
 def strandline_schema_registry(strandline_cluster: Cluster, _kafka_run: _Run) -> str:
-    """The URL of the schema registry of `strandline_cluster`."""
+    """The schema registry URL of `strandline_cluster`."""
     return _registry(strandline_cluster, _kafka_run)
 
 
@@ -57,7 +57,7 @@ def _registry(cluster: Cluster, run: _Run) -> str:
 def kafka_topic_factory(
     request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
 ) -> TopicFactory:
-    """Create topics for this test: call it with a suffix for the name, `num_partitions` and `config`, all optional."""
+    """A function that creates topics for this test, with optional `suffix`, `num_partitions` and `config`."""
     return _factory(request.node, kafka_cluster, _kafka_run, _kafka_cleanup)
 
 
@@ -65,7 +65,7 @@ def kafka_topic_factory(
 def strandline_topic_factory(
     request: pytest.FixtureRequest, strandline_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
 ) -> TopicFactory:
-    """Create topics for this test in `strandline_cluster`."""
+    """A function that creates topics for this test in `strandline_cluster`."""
     return _factory(request.node, strandline_cluster, _kafka_run, _kafka_cleanup)
 
 
@@ -101,7 +101,7 @@ def _kafka_topics() -> dict[int, KafkaTopic]:
 
 @pytest.fixture
 def kafka_topic(kafka_topic_factory: TopicFactory, _kafka_topics: dict[int, KafkaTopic]) -> KafkaTopic:
-    """A new topic, named after the test; it is a `str`, so that any Kafka client accepts it."""
+    """A new topic named after the test. It is a `str` subclass, so you can pass it to any Kafka client."""
     return _topic(kafka_topic_factory, _kafka_topics)
 
 
@@ -118,7 +118,7 @@ def _topic(factory: TopicFactory, topics: dict[int, KafkaTopic]) -> KafkaTopic:
 # A producer depends on the factory, so that it is closed, and sends its last records, before the topics are deleted.
 @pytest.fixture
 def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack) -> Producer:
-    """A producer with `linger.ms` 0, closed after the test."""
+    """A producer that sends immediately (`linger.ms=0`) and is closed after the test."""
     return _kafka_cleanup.enter_context(kafka_cluster.producer(linger_ms=0))
 
 
@@ -126,13 +126,13 @@ def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _k
 def strandline_producer(
     strandline_cluster: Cluster, strandline_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
 ) -> Producer:
-    """A producer of `strandline_cluster` with `linger.ms` 0, closed after the test."""
+    """A producer for `strandline_cluster` that sends immediately and is closed after the test."""
     return _kafka_cleanup.enter_context(strandline_cluster.producer(linger_ms=0))
 
 
 @pytest.fixture
 def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_cleanup: ExitStack) -> Consumer:
-    """A consumer of `kafka_topic`, from its start; iteration stops at the topic's end, `poll(timeout=...)` waits."""
+    """A consumer that iterates over `kafka_topic` from beginning to end. Use `poll` to wait for messages."""
     return _kafka_cleanup.enter_context(kafka_cluster.consumer(kafka_topic, start="earliest", stop_at_end=True))
 
 
@@ -140,6 +140,6 @@ def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_clean
 def strandline_consumer(
     strandline_cluster: Cluster, strandline_topic: KafkaTopic, _kafka_cleanup: ExitStack
 ) -> Consumer:
-    """A consumer of `strandline_topic`, from its start to its end."""
+    """A consumer that iterates over `strandline_topic` from beginning to end."""
     consumer = strandline_cluster.consumer(strandline_topic, start="earliest", stop_at_end=True)
     return _kafka_cleanup.enter_context(consumer)

@@ -1,7 +1,17 @@
-"""A Kafka-compatible event streaming system in one wheel.
+"""A Kafka-compatible event streaming system, written in Rust and installed as a single wheel.
 
-A real broker in this process, or a client of any Kafka cluster:
+There are three entry points:
 
+- `Cluster()` starts an embedded broker in this process.
+- `connect("kafka.example:9092")` provides the same client APIs for any running Kafka cluster.
+- `open_log("/var/lib/kafka")` reads topics directly from a stopped broker's data directory.
+
+Pass Kafka configs as keyword arguments, with underscores instead of dots. For asyncio, use
+`async_producer`, `async_consumer` and `async_admin`. Exceptions are defined in `strandline.errors`,
+result types in `strandline.types`, and argument types in `strandline.typing`.
+
+Examples
+--------
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
 ...     topic = cluster.create_topic("flights", num_partitions=4)
@@ -11,8 +21,6 @@ A real broker in this process, or a client of any Kafka cluster:
 ...         print(message.key, message.value)
 b'UA' b'EWR-IAH'
 
-`async_producer`, `async_consumer` and `async_admin` return the same clients for asyncio:
-
 >>> import asyncio
 >>> async def main():
 ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
@@ -21,14 +29,6 @@ b'UA' b'EWR-IAH'
 ...             return [message.value async for message in consumer]
 >>> asyncio.run(main())
 [b'UA', b'AA']
-
-`connect("kafka.example:9092")` returns the same producer, consumer, topic and admin client for a cluster that runs
-elsewhere, and `open_log("/var/lib/kafka")` reads the topics in the data dir of a stopped broker. Kafka's configuration
-keys are keywords with underscores. Kafka's errors are exceptions, in `strandline.errors`. The admin client returns
-named tuples, which are in `strandline.types`. `strandline.typing` describes the types of arguments.
-
-The broker, its log and the clients are written in Rust, in the extension module ``strandline._strandline``; this
-package is their Python interface.
 """
 
 from typing import TYPE_CHECKING

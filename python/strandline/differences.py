@@ -1,4 +1,4 @@
-"""Another name for a part of `strandline.results`."""
+"""Re-exports `Differences` from `strandline.results`."""
 
 from strandline.results import Differences
 

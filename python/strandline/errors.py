@@ -1,37 +1,39 @@
-"""Kafka's errors, one exception each.
+"""Exceptions raised by Strandline.
 
-`StrandlineError` is the base of this package's errors. Besides `JobError` and its subclasses, every exception
-here is a `KafkaError`, which has the error's ``code`` (Kafka's number), its ``name`` (Kafka's name) and whether it is
-``retriable``: whether the same call may succeed later. The classes are created from the table of the wire protocol:
-``UNKNOWN_TOPIC_OR_PARTITION`` is `UnknownTopicOrPartitionError`, ``KAFKA_STORAGE_ERROR`` is `KafkaStorageError`.
+`StrandlineError` is the common base class. Job failures raise `JobError` or a subclass. Every other
+exception in this module is a `KafkaError`, with `code`, `name` and `retriable` attributes. Each
+Kafka error code has its own class: for example, `UNKNOWN_TOPIC_OR_PARTITION` raises
+`UnknownTopicOrPartitionError`.
 
+Some classes also inherit from built-in exceptions. `RequestTimedOutError` is a `TimeoutError`,
+`NetworkError` is a `ConnectionError`, and `InvalidConfigError` and `InvalidRequestError` are both a
+`ValueError`.
+
+Examples
+--------
 >>> import strandline as sl
 >>> sl.errors.TopicAlreadyExistsError.code, sl.errors.TopicAlreadyExistsError.name
 (36, 'TOPIC_ALREADY_EXISTS')
 >>> sl.errors.NotLeaderOrFollowerError.retriable
 True
-
-A few also inherit from Python's exceptions: a timeout (`RequestTimedOutError`) is a ``TimeoutError``, a lost or refused
-connection (`NetworkError`) a ``ConnectionError``, an invalid configuration or argument (`InvalidConfigError`,
-`InvalidRequestError`) a ``ValueError``.
 """
 
 from strandline._strandline import _error_table
 
 
 class StrandlineError(Exception):
-    """The base of `KafkaError`, `JobError` and `ExplorationError`."""
+    """Base class of `KafkaError`, `JobError` and `ExplorationError`."""
 
 
 class KafkaError(StrandlineError):
-    """The base of all errors that a Kafka cluster returns, or that occur in the client."""
+    """Base class for errors returned by a broker or raised by the client."""
 
     code: int = -1
-    """Kafka's number for the error; -1 (UNKNOWN_SERVER_ERROR) where Kafka has none."""
+    """The Kafka error code, or -1 (`UNKNOWN_SERVER_ERROR`) if Kafka has no equivalent."""
     name: str = "UNKNOWN_SERVER_ERROR"
-    """Kafka's name for the error."""
+    """The Kafka error name."""
     retriable: bool = False
-    """Whether the same call may succeed later."""
+    """Whether retrying the call may succeed."""
 
 
 # Python's exceptions for the same errors.
@@ -70,19 +72,19 @@ del _code, _name, _retriable, _meaning, _also, _class
 
 
 class BufferExhaustedError(_BY_CODE[7]):  # type: ignore[misc]
-    """`buffer.memory` was used up for `max.block.ms`: the program sends faster than the cluster accepts records."""
+    """The producer's buffer stayed full for `max.block.ms`, because the cluster is not keeping up."""
 
 
 class NoOffsetForPartitionError(_BY_CODE[1]):  # type: ignore[misc]
-    """There is no committed offset to start from (or its record is gone), and `auto.offset.reset` is `none`."""
+    """The committed offset is missing or out of range, and `auto.offset.reset` is `none`."""
 
 
 class TlsError(KafkaError, ConnectionError):
-    """TLS with the broker is not possible: a port without TLS, an unknown CA, a wrong name. The message says which."""
+    """The TLS handshake failed, for example because of a plaintext port, unknown CA or hostname mismatch."""
 
 
 class SchemaRegistryError(KafkaError):
-    """The schema registry refused a request: a schema is unknown, or not compatible with earlier ones."""
+    """The schema registry rejected a request, for example because a schema is unknown or incompatible."""
 
 
 class ClosedError(KafkaError):
@@ -90,25 +92,33 @@ class ClosedError(KafkaError):
 
 
 class ForkedError(KafkaError):
-    """The object was created before `os.fork()`, and this is the child process: create a new one here."""
+    """An object created before `os.fork()` was used in the child process. Create a new one in the child."""
 
 
 class JobError(StrandlineError, RuntimeError):
-    """A job cannot go on: a pipeline, a view, an export, a sink, a capture or a mirror."""
+    """A pipeline, view, export, sink, capture or mirror failed."""
 
 
 class PipelineError(JobError):
-    """A pipeline, a sink or a capture cannot go on. Nothing of its current step was written."""
+    """A pipeline, sink or capture failed. Nothing from the current micro-batch was written."""
 
 
 class MirrorError(JobError):
-    """A mirror cannot connect, copy a topic or promote it."""
+    """A mirror failed to connect, or to replicate or promote a topic.
+
+    Parameters
+    ----------
+    message : str
+        Description of the failure.
+    topics : dict of str to str, optional
+        Failure reason for each affected topic.
+    """
 
     def __init__(self, message: str, topics: dict[str, str] | None = None) -> None:
-        """Create it with the sentence of each failed topic."""
+        """Store the message and the per-topic failure reasons."""
         super().__init__(message)
         self.topics = topics or {}
-        """Why each topic has failed; empty if a cluster cannot be reached."""
+        """The failure reason for each affected topic. Empty if a cluster was unreachable."""
 
 
 __all__ = sorted(

@@ -1,4 +1,4 @@
-"""The search for records that contain a text: `Cluster.find`, `Client.find` and `DataDir.find`."""
+"""Text search across topics, behind `Cluster.find`, `Client.find` and `DataDir.find`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Another name for a part of `strandline.results`."""
+"""Re-exports `Request` and `Requests` from `strandline.results`."""
 
 from strandline.results import Request, Requests
 

@@ -1,7 +1,8 @@
-"""The tables that calls return: `Differences`, `Hits`, `Metrics` and `Requests`.
+"""Tabular results: `Differences`, `Hits`, `Metrics` and `Requests`.
 
-Each has a length and rows, converts to pyarrow, pandas and polars, and shows itself in a notebook. Libraries with
-Arrow's PyCapsule interface accept it directly, as in ``polars.DataFrame(table)`` or ``duckdb.sql("FROM table")``.
+Each supports `len`, indexing and iteration, converts to pyarrow, pandas and polars, and displays as
+a table in notebooks. They implement the Arrow PyCapsule interface, so `polars.DataFrame(result)`
+and `duckdb.sql("FROM result")` work directly.
 """
 
 from __future__ import annotations
@@ -113,11 +114,16 @@ class _NativeTable(_Table[dict[str, Any]]):
 
 
 class Differences(_NativeTable):
-    """What two clusters differ in: a table with one row for each difference, and none if they are equal.
+    """A table of the differences between two clusters, returned by `Cluster.diff`.
 
-    The columns are `what` ("topic", "partitions", "config", "offset" or "record"), `topic`, `partition`, the `offset`
-    of a record, a `name`, and the value `here` and `there`: null where there is none. The name is that of a config or
-    of a group. For two records it lists the parts that differ ("value", "key", "header:NAME", "timestamp"), of which
+    | Column | Description |
+    |---|---|
+    | `what` | Kind of difference: `"topic"`, `"partitions"`, `"config"`, `"offset"` or `"record"` |
+    | `topic`, `partition`, `offset` | Location of the difference |
+    | `name` | Config name, group ID, or the record parts that differ |
+    | `here`, `there` | Value in each cluster, or null if it is missing |
+
+    The record parts are `"value"`, `"key"`, `"header:NAME"` and `"timestamp"`. If several differ,
     `here` and `there` show the first.
 
     Examples
@@ -152,15 +158,15 @@ def _shortened(text: str) -> str:
 
 
 class Hits(_NativeTable):
-    """The records that contain a text: a table with a row for each, in the order of their timestamps.
+    """A table of matching records in timestamp order, returned by `Cluster.find`.
 
-    | column | content |
+    | Column | Description |
     |---|---|
-    | `topic`, `partition`, `offset`, `timestamp` | where the record is |
-    | `key`, `value`, `headers` | its content as text: JSON if it has a schema, and escapes for bytes that are no text |
-    | `transaction` | "committed", "aborted" or "open"; null if it was written without one |
-    | `committed_by` | the groups whose committed offset is past the record |
-    | `waiting_for` | the other groups that have an offset or an assigned partition in its topic |
+    | `topic`, `partition`, `offset`, `timestamp` | Location and time of the record |
+    | `key`, `value`, `headers` | Content as text. Data with a schema is shown as JSON, and binary data is escaped |
+    | `transaction` | `"committed"`, `"aborted"` or `"open"`, or null for a non-transactional record |
+    | `committed_by` | Groups that have committed past the record |
+    | `waiting_for` | Groups with offsets or assignments in the topic that have not yet committed past the record |
 
     Examples
     --------
@@ -182,7 +188,7 @@ class Hits(_NativeTable):
 
     @property
     def unreadable(self) -> list[str]:
-        """The topics that were not searched, because the client may not read them."""
+        """The topics that were skipped because the client is not authorized to read them."""
         return list(self._unreadable)
 
     def _sentence(self) -> str:
@@ -198,11 +204,14 @@ class Hits(_NativeTable):
 
 
 class Metrics(_NativeTable):
-    """The values of all metrics at one moment: a table with one row for each value of each broker.
+    """A table of current metric samples from every broker, returned by `Cluster.metrics`.
 
-    The columns are `name`, `value`, `broker` (its node id), `type` ("counter", "gauge", "summary" or "histogram"), and
-    one for each label, such as `topic`, `partition` and `consumergroup`. A label is text, or null if the metric lacks
-    it.
+    | Column | Description |
+    |---|---|
+    | `name`, `value` | Metric name and value |
+    | `broker` | Node ID of the reporting broker |
+    | `type` | `"counter"`, `"gauge"`, `"summary"` or `"histogram"` |
+    | `topic`, `partition`, `consumergroup`, ... | One string column per label, null where it does not apply |
 
     Examples
     --------
@@ -225,12 +234,41 @@ class Metrics(_NativeTable):
 
 
 class Request(NamedTuple):
-    """A row of `Requests`: a request, or its part about one partition or topic.
+    """One row of `Requests`: a request, or the part of it that involves one topic or partition.
 
-    ``number`` counts the requests, and ``time`` is the arrival in milliseconds since 1970. ``offset`` is the one that
-    is committed, fetched or acknowledged, or that the first produced record got. ``error`` is Kafka's name of the error
-    in the response. ``fault`` is "held", "delayed", "response held" or "response lost". ``done`` is whether the broker
-    has finished the request: until then the values from the response are `None`.
+    Attributes
+    ----------
+    number : int
+        Sequence number of the request.
+    time : int
+        Arrival time, in milliseconds since the Unix epoch.
+    client_id : str
+        The sender's `client.id`.
+    connection : int
+        Number that identifies the connection.
+    api : str
+        Kafka API name, such as `"Produce"`.
+    version : int
+        API version.
+    group_id : str or None
+        Group ID, if the request has one.
+    transactional_id : str or None
+        Transactional ID, if the request has one.
+    topic : str or None
+        Topic that this row describes.
+    partition : int or None
+        Partition that this row describes.
+    offset : int or None
+        Offset that was committed, fetched or acknowledged, or assigned to the first produced record.
+    records : int or None
+        Number of records.
+    error : str or None
+        Kafka error name from the response.
+    fault : str or None
+        Injected fault: `"held"`, `"delayed"`, `"response held"` or `"response lost"`.
+    done : bool
+        Whether the broker has completed the request. Until then, fields that come from the response are
+        `None`.
 
     Examples
     --------
@@ -273,9 +311,10 @@ def _columns(number: object, flag: object, text: object) -> dict[str, object]:
 
 
 class Requests(_Table[Request]):
-    """The requests of clients in the order in which the broker began them: a table whose rows are `Request` tuples.
+    """A table of recorded client requests, returned by `Broker.requests`.
 
-    A request has a row for each partition or topic that it or its response names, and one row if there is none.
+    Rows are `Request` tuples, in the order that the broker started handling them. A request has one row
+    for each topic or partition that it involves, or a single row if it involves none.
 
     Examples
     --------

@@ -1,5 +1,7 @@
-"""Arguments and results of the clients: small named tuples, which can be unpacked, compared and printed.
+"""Named tuples that the client APIs accept and return.
 
+Examples
+--------
 >>> from strandline.types import TopicPartition
 >>> topic, partition = TopicPartition("flights", 3)
 >>> TopicPartition("flights", 3) == ("flights", 3)
@@ -17,14 +19,34 @@ if TYPE_CHECKING:
 
 
 class TopicPartition(NamedTuple):
-    """One partition of one topic; every function that takes one also accepts a plain ``(topic, partition)``."""
+    """A topic name and partition number.
+
+    Any function that accepts a `TopicPartition` also accepts a plain `(topic, partition)` tuple.
+
+    Attributes
+    ----------
+    topic : str
+        Topic name.
+    partition : int
+        Partition number.
+    """
 
     topic: str
     partition: int
 
 
 class CommittedOffset(NamedTuple):
-    """The next offset that a group will read, with the metadata of the commit."""
+    """A consumer group's committed position in a partition.
+
+    Attributes
+    ----------
+    offset : int
+        Next offset that the group will read.
+    metadata : str
+        Application-defined text stored with the commit.
+    leader_epoch : int or None
+        Leader epoch of the last consumed record, if known.
+    """
 
     offset: int
     metadata: str = ""
@@ -32,7 +54,17 @@ class CommittedOffset(NamedTuple):
 
 
 class OffsetAndTimestamp(NamedTuple):
-    """The result of a lookup by time: a record's offset, and its timestamp in milliseconds since 1970."""
+    """The record found by `offsets_for_times`.
+
+    Attributes
+    ----------
+    offset : int
+        Record offset.
+    timestamp : int
+        Record timestamp, in milliseconds since the Unix epoch.
+    leader_epoch : int or None
+        Epoch of the leader that wrote the record, if known.
+    """
 
     offset: int
     timestamp: int
@@ -40,7 +72,17 @@ class OffsetAndTimestamp(NamedTuple):
 
 
 class TimeSpan(NamedTuple):
-    """The number of records in a topic from ``start`` up to, but not including, ``end``; both are in UTC."""
+    """One histogram bucket from `Topic.records_over_time`.
+
+    Attributes
+    ----------
+    start : datetime
+        Start of the interval (inclusive), in UTC.
+    end : datetime
+        End of the interval (exclusive), in UTC.
+    records : int
+        Number of records in the interval.
+    """
 
     start: datetime
     end: datetime
@@ -48,7 +90,17 @@ class TimeSpan(NamedTuple):
 
 
 class SentPartition(NamedTuple):
-    """The rows of a table in one partition; the offsets are `None` if the broker did not return them (``acks=0``)."""
+    """The rows that `Producer.send_table` wrote to one partition.
+
+    Attributes
+    ----------
+    rows : int
+        Number of rows written.
+    first_offset : int or None
+        Offset of the first row, or `None` with `acks=0`.
+    last_offset : int or None
+        Offset of the last row, or `None` with `acks=0`.
+    """
 
     rows: int
     first_offset: int | None
@@ -56,10 +108,16 @@ class SentPartition(NamedTuple):
 
 
 class SentTable(NamedTuple):
-    """The result of sending a table.
+    """The result of `Producer.send_table`.
 
-    ``rows`` were written, to these ``partitions``; ``failed`` has the number (from 0) and the exception of each row
-    that was not.
+    Attributes
+    ----------
+    rows : int
+        Number of rows written.
+    partitions : dict of int to SentPartition
+        Row count and offsets for each partition.
+    failed : list of (int, KafkaError)
+        Zero-based index and exception of each failed row.
     """
 
     rows: int
@@ -68,7 +126,19 @@ class SentTable(NamedTuple):
 
 
 class BrokerInfo(NamedTuple):
-    """A broker and its address."""
+    """A broker and its address.
+
+    Attributes
+    ----------
+    id : int
+        Node ID.
+    host : str
+        Advertised hostname.
+    port : int
+        Advertised port.
+    rack : str or None
+        The broker's `broker.rack`, if set.
+    """
 
     id: int
     host: str
@@ -81,11 +151,27 @@ class BrokerInfo(NamedTuple):
 
 
 Broker = BrokerInfo
-"""Another name for `BrokerInfo`."""
+"""Alias for `BrokerInfo`."""
 
 
 class PartitionDescription(NamedTuple):
-    """A partition and its replicas; ``leader`` is `None` while it has none."""
+    """A partition's leader and replicas.
+
+    Attributes
+    ----------
+    partition : int
+        Partition number.
+    leader : int or None
+        Node ID of the leader, or `None` if there is no leader.
+    leader_epoch : int or None
+        Current leader epoch, if known.
+    replicas : list of int
+        Node IDs of all replicas, with the preferred leader first.
+    isr : list of int
+        Node IDs of the in-sync replicas.
+    offline_replicas : list of int
+        Node IDs of the replicas that are offline.
+    """
 
     partition: int
     leader: int | None
@@ -96,7 +182,19 @@ class PartitionDescription(NamedTuple):
 
 
 class TopicDescription(NamedTuple):
-    """A topic and its partitions."""
+    """A topic and its partitions, returned by `Admin.describe_topics`.
+
+    Attributes
+    ----------
+    name : str
+        Topic name.
+    id : str or None
+        Topic ID, if the broker reports one.
+    internal : bool
+        Whether this is one of Kafka's internal topics.
+    partitions : list of PartitionDescription
+        Leader and replicas of each partition.
+    """
 
     name: str
     id: str | None
@@ -105,11 +203,30 @@ class TopicDescription(NamedTuple):
 
 
 class PartitionStatus(NamedTuple):
-    """A partition, its replicas, and the progress of each.
+    """A partition's replication status.
 
-    ``latest_offset`` is the high watermark, up to which consumers read. For each replica, ``log_ends`` has the offset
-    after its last record, and ``lag`` its distance from the leader's log end. A value is `None` if it is unknown,
-    because there is no leader, or the broker is down.
+    An offset is `None` if the partition has no leader or the broker is down.
+
+    Attributes
+    ----------
+    partition : int
+        Partition number.
+    leader : int or None
+        Node ID of the leader, or `None` if there is no leader.
+    leader_epoch : int or None
+        Current leader epoch, if known.
+    replicas : list of int
+        Node IDs of all replicas, with the preferred leader first.
+    isr : list of int
+        Node IDs of the in-sync replicas.
+    offline_replicas : list of int
+        Node IDs of the replicas that are offline.
+    earliest_offset : int or None
+        Offset of the first available record.
+    latest_offset : int or None
+        High watermark, up to which consumers can read.
+    log_ends : dict of int to int or None
+        Log end offset of each replica, keyed by node ID.
     """
 
     partition: int
@@ -124,7 +241,7 @@ class PartitionStatus(NamedTuple):
 
     @property
     def lag(self) -> dict[int, int | None]:
-        """The number of records that each replica lacks, compared with the leader."""
+        """The number of offsets by which each replica trails the leader, or `None` if unknown."""
         end = None if self.leader is None else self.log_ends.get(self.leader)
         return {
             # The brokers answer at different times.
@@ -139,7 +256,19 @@ class PartitionStatus(NamedTuple):
 
 
 class TopicStatus(NamedTuple):
-    """A topic, its partitions, and the progress of their replicas."""
+    """A topic's replication status, returned by `Topic.describe`.
+
+    Attributes
+    ----------
+    name : str
+        Topic name.
+    id : str or None
+        Topic ID, if the broker reports one.
+    internal : bool
+        Whether this is one of Kafka's internal topics.
+    partitions : list of PartitionStatus
+        Status of each partition.
+    """
 
     name: str
     id: str | None
@@ -164,10 +293,16 @@ class TopicStatus(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """One result of `Client.doctor`.
+    """The result of one `Client.doctor` check.
 
-    ``severity`` is ``problem``, ``warning``, ``unknown`` (it could not be checked) or ``fine``. ``code`` is a name for
-    programs, such as ``topic-missing``. ``text`` is a sentence that says what to do.
+    Attributes
+    ----------
+    severity : str
+        `"problem"`, `"warning"`, `"fine"`, or `"unknown"` if the check could not run.
+    code : str
+        Machine-readable identifier, such as `"topic-missing"`.
+    text : str
+        Explanation and suggested fix.
     """
 
     severity: str
@@ -179,13 +314,19 @@ class Finding(NamedTuple):
 
 
 class Diagnosis(NamedTuple):
-    """The result of `Client.doctor`: its findings, the most severe first."""
+    """The result of `Client.doctor`.
+
+    Attributes
+    ----------
+    findings : list of Finding
+        Results of the checks, most severe first.
+    """
 
     findings: list[Finding]
 
     @property
     def ok(self) -> bool:
-        """Whether there is no problem. Warnings are allowed."""
+        """Whether no problems were found. Warnings do not count as problems."""
         return all(finding.severity != "problem" for finding in self.findings)
 
     def __repr__(self) -> str:
@@ -199,11 +340,25 @@ class Diagnosis(NamedTuple):
 
 
 class Acl(NamedTuple):
-    """An ACL: whether a principal may carry out an operation on a resource.
+    """An access control entry that allows or denies an operation on a resource.
 
-    ``resource_type`` is ``TOPIC``, ``GROUP``, ``TRANSACTIONAL_ID`` or ``CLUSTER``, whose name is ``kafka-cluster``. For
-    delegation tokens it is ``USER`` or ``DELEGATION_TOKEN``. With the ``pattern_type`` ``PREFIXED``, the ACL applies
-    to every resource whose name begins with ``resource_name``.
+    Attributes
+    ----------
+    principal : str
+        Principal that the entry applies to, such as `"User:alice"` or `"User:*"`.
+    operation : str
+        Operation, such as `"READ"`, `"WRITE"` or `"ALL"`.
+    resource_type : str
+        `"TOPIC"`, `"GROUP"`, `"TRANSACTIONAL_ID"` or `"CLUSTER"`. Delegation tokens also use `"USER"`
+        and `"DELEGATION_TOKEN"`.
+    resource_name : str
+        Resource name, or `"*"` for all. The cluster resource is named `"kafka-cluster"`.
+    pattern_type : str
+        `"LITERAL"` for an exact match, or `"PREFIXED"` to treat `resource_name` as a prefix.
+    host : str
+        Client IP address, or `"*"` for any.
+    permission : str
+        `"ALLOW"` or `"DENY"`.
     """
 
     principal: str
@@ -216,16 +371,35 @@ class Acl(NamedTuple):
 
 
 class User(NamedTuple):
-    """A user that can log in by SCRAM, and the mechanisms that it has a password for."""
+    """A user with SCRAM credentials.
+
+    Attributes
+    ----------
+    name : str
+        Username.
+    mechanisms : list of str
+        SCRAM mechanisms for which the user has a password.
+    """
 
     name: str
     mechanisms: list[str]
 
 
 class Quota(NamedTuple):
-    """The limits of a user, a client id, both together, or an address, by Kafka's names.
+    """The quota for a user, a client ID, a combination of the two, or an IP address.
 
-    "<default>" means all that have no quota of their own.
+    The name `"<default>"` identifies a default quota.
+
+    Attributes
+    ----------
+    user : str or None
+        User that the quota applies to.
+    client_id : str or None
+        Client ID that the quota applies to.
+    ip : str or None
+        IP address that the quota applies to.
+    limits : dict of str to float
+        Limits keyed by name, such as `"producer_byte_rate"`.
     """
 
     user: str | None
@@ -235,11 +409,26 @@ class Quota(NamedTuple):
 
 
 class DelegationToken(NamedTuple):
-    """A delegation token: with ``token_id`` as user and ``hmac`` as password, a client logs in as ``owner``.
+    """A temporary credential that lets a client authenticate as the token's owner.
 
-    ``renewers`` may renew it besides the owner. It is valid until ``expires``, and can be renewed until
-    ``renewable_until``. The times are in UTC. ``requester`` created it; it is `None` if the broker is older than Kafka
-    3.3. The HMAC is left out when the token is printed.
+    Attributes
+    ----------
+    token_id : str
+        Token ID, used as the SCRAM username.
+    hmac : str
+        Secret, used as the SCRAM password. It is hidden when the token is printed.
+    owner : str
+        Principal that the token authenticates as.
+    requester : str or None
+        Principal that created the token. `None` on brokers older than Kafka 3.3.
+    renewers : list of str
+        Additional principals allowed to renew the token.
+    issued : datetime
+        Creation time, in UTC.
+    expires : datetime
+        Current expiry time, in UTC.
+    renewable_until : datetime
+        Latest possible expiry time, in UTC.
     """
 
     token_id: str
@@ -258,7 +447,18 @@ class DelegationToken(NamedTuple):
 
 
 class ClusterDescription(NamedTuple):
-    """A cluster and its brokers; ``controller`` is the id of a broker for admin requests: any broker forwards them."""
+    """A cluster and its brokers, returned by `Admin.describe_cluster`.
+
+    Attributes
+    ----------
+    cluster_id : str or None
+        Cluster ID.
+    controller : int or None
+        Node ID of a broker that accepts admin requests. This is not necessarily the active controller,
+        because any broker can forward them.
+    brokers : list of BrokerInfo
+        Brokers and their addresses.
+    """
 
     cluster_id: str | None
     controller: int | None
@@ -266,10 +466,24 @@ class ClusterDescription(NamedTuple):
 
 
 class ConfigEntry(NamedTuple):
-    """One config key of a topic, group or broker; ``value`` is `None` if it is null or hidden.
+    """A topic, group or broker config.
 
-    ``source`` is Kafka's name for where the value was set: ``DYNAMIC_TOPIC_CONFIG``, ``DYNAMIC_GROUP_CONFIG``,
-    ``DYNAMIC_BROKER_CONFIG``, ``DYNAMIC_DEFAULT_BROKER_CONFIG``, ``STATIC_BROKER_CONFIG`` or ``DEFAULT_CONFIG``.
+    Attributes
+    ----------
+    name : str
+        Config name, such as `"retention.ms"`.
+    value : str or None
+        Current value, or `None` if it is null or sensitive.
+    source : str
+        Where the value was set: `DYNAMIC_TOPIC_CONFIG`, `DYNAMIC_GROUP_CONFIG`,
+        `DYNAMIC_BROKER_CONFIG`, `DYNAMIC_DEFAULT_BROKER_CONFIG`, `STATIC_BROKER_CONFIG` or
+        `DEFAULT_CONFIG`.
+    read_only : bool
+        Whether the config is fixed while the broker is running.
+    sensitive : bool
+        Whether the value is a secret.
+    documentation : str or None
+        Description of the config, if requested.
     """
 
     name: str
@@ -281,7 +495,20 @@ class ConfigEntry(NamedTuple):
 
 
 class GroupListing(NamedTuple):
-    """A group in the result of `Admin.list_groups`."""
+    """A group, as returned by `Admin.list_groups`.
+
+    Attributes
+    ----------
+    group_id : str
+        Group ID.
+    state : str
+        Group state, such as `"Stable"`, `"Empty"` or `"Dead"`.
+    protocol_type : str
+        `"consumer"`, `"share"` (for a queue) or `"streams"`.
+    type : str
+        Group type reported by the broker, which distinguishes classic groups from those that use newer
+        rebalance protocols.
+    """
 
     group_id: str
     protocol_type: str
@@ -290,7 +517,21 @@ class GroupListing(NamedTuple):
 
 
 class GroupMember(NamedTuple):
-    """A member of a group, and its assigned partitions."""
+    """A group member and its assignment.
+
+    Attributes
+    ----------
+    member_id : str
+        Member ID.
+    group_instance_id : str or None
+        Instance ID, if the member uses static membership.
+    client_id : str
+        The member's `client.id`.
+    client_host : str
+        Address that the member connected from.
+    assignment : list of TopicPartition
+        Partitions assigned to the member.
+    """
 
     member_id: str
     group_instance_id: str | None
@@ -300,9 +541,20 @@ class GroupMember(NamedTuple):
 
 
 class GroupDescription(NamedTuple):
-    """A group, its state (``Stable``, ``Empty``, ``Dead``, ...) and its members.
+    """A group's state and members.
 
-    ``protocol_type`` is ``consumer``, ``share`` for the group of a queue, or ``streams``.
+    Attributes
+    ----------
+    group_id : str
+        Group ID.
+    state : str
+        Group state, such as `"Stable"`, `"Empty"` or `"Dead"`.
+    protocol_type : str
+        `"consumer"`, `"share"` (for a queue) or `"streams"`.
+    protocol : str
+        Name of the partition assignor.
+    members : list of GroupMember
+        Active members.
     """
 
     group_id: str
@@ -318,60 +570,119 @@ class GroupDescription(NamedTuple):
 
 
 class Move(NamedTuple):
-    """The change of one partition's replicas; the first replica is the preferred leader."""
+    """A change to one partition's replicas.
+
+    Attributes
+    ----------
+    partition : TopicPartition
+        Partition being moved.
+    before : list of int
+        Original replicas, with the preferred leader first.
+    after : list of int
+        New replicas, with the preferred leader first.
+    """
 
     partition: TopicPartition
     before: list[int]
     after: list[int]
     bytes: int
-    """What its new replicas copy; 0 if only the order changes."""
+    """The number of bytes to copy to the new replicas, or 0 if only the order changes."""
 
 
 class BrokerLoad(NamedTuple):
-    """What a broker stores and leads."""
+    """A broker's share of the cluster's load.
+
+    Attributes
+    ----------
+    bytes : int
+        Total size of the broker's replicas.
+    replicas : int
+        Number of replicas on the broker.
+    """
 
     bytes: int
     replicas: int
     leaders: int
-    """The partitions that have it as their preferred leader."""
+    """The number of partitions for which the broker is the preferred leader."""
 
 
 class MovePlan(NamedTuple):
-    """The moves of `Admin.balance`, `drain` or `reassign`, and the load of each broker before and after them."""
+    """The result of `Admin.balance`, `Admin.drain` or `Admin.reassign`.
+
+    Attributes
+    ----------
+    moves : list of Move
+        Replica changes, one per affected partition.
+    before : dict of int to BrokerLoad
+        Each broker's load before the moves.
+    after : dict of int to BrokerLoad
+        Each broker's load after the moves.
+    """
 
     moves: list[Move]
     before: dict[int, BrokerLoad]
     after: dict[int, BrokerLoad]
     notes: list[str]
-    """What could not be done, and what remains to do."""
+    """Explanations of anything that was skipped, and any follow-up steps."""
 
 
 class MoveProgress(NamedTuple):
-    """How far moves have come. A partition and its bytes count when its move is complete."""
+    """The progress of a reassignment.
+
+    Attributes
+    ----------
+    partitions_done : int
+        Number of partitions that have finished moving.
+    partitions : int
+        Total number of partitions to move.
+    bytes_done : int
+        Bytes copied for the partitions that have finished moving.
+    bytes : int
+        Total number of bytes to copy.
+    """
 
     partitions_done: int
     partitions: int
     bytes_done: int
     bytes: int
     waiting_for: list[int]
-    """The brokers that are down, and without which a move cannot end."""
+    """The node IDs of brokers that are down and are blocking a move."""
 
 
 class Reassignment(NamedTuple):
-    """A partition that is being moved."""
+    """A partition reassignment in progress.
+
+    Attributes
+    ----------
+    adding : list of int
+        Node IDs of the replicas being added.
+    removing : list of int
+        Node IDs of the replicas being removed.
+    """
 
     replicas: list[int]
-    """All its replicas, with those that are being added or removed."""
+    """The node IDs of all replicas, including those being added or removed."""
     adding: list[int]
     removing: list[int]
 
 
 class JobCounts(NamedTuple):
-    """The jobs of a queue in one partition; returned by `Group.jobs` and `Admin.count_jobs`.
+    """A queue's job counts for one partition, returned by `Group.jobs` and `Admin.count_jobs`.
 
-    ``start`` is the first offset that is not done, and ``lag`` the number of jobs that are not done: each is
-    ``waiting`` or ``locked``. ``given_up`` counts since the partition's leader has started. A number is `None` if the
-    broker does not report it: Apache Kafka reports only the first two.
+    A count is `None` if the broker does not report it. Apache Kafka reports only `start` and `lag`.
+
+    Attributes
+    ----------
+    start : int
+        Offset of the first unfinished job.
+    lag : int or None
+        Number of unfinished jobs, whether waiting or locked.
+    waiting : int or None
+        Number of jobs waiting for a worker.
+    locked : int or None
+        Number of jobs held by a worker.
+    given_up : int or None
+        Number of jobs that have failed permanently since the partition leader started.
     """
 
     start: int
@@ -382,21 +693,47 @@ class JobCounts(NamedTuple):
 
 
 class Worked(NamedTuple):
-    """How many messages are done, and how many failed to the end or were rejected. A released job is neither."""
+    """The result of `Consumer.process` or `Queue.process`. Released jobs are not counted.
+
+    Attributes
+    ----------
+    done : int
+        Number of messages processed successfully.
+    failed : int
+        Number of messages that exhausted their retries or were rejected.
+    """
 
     done: int
     failed: int
 
 
 class Redriven(NamedTuple):
-    """How many dead-letter records were ``sent`` back, and how many ``skipped`` because their origin is deleted."""
+    """The result of resending dead-letter records with `redrive`.
+
+    Attributes
+    ----------
+    sent : int
+        Number of records resent.
+    skipped : int
+        Number of records that could not be resent, for example because their source was deleted.
+    """
 
     sent: int
     skipped: int
 
 
 class TransactionListing(NamedTuple):
-    """A transactional id in the result of `Admin.list_transactions`."""
+    """A transactional ID, as returned by `Admin.list_transactions`.
+
+    Attributes
+    ----------
+    transactional_id : str
+        Transactional ID.
+    state : str
+        Transaction state, such as `"Ongoing"`, `"Empty"` or `"CompleteCommit"`.
+    producer_id : int
+        Producer ID assigned by the coordinator.
+    """
 
     transactional_id: str
     state: str
@@ -404,9 +741,24 @@ class TransactionListing(NamedTuple):
 
 
 class TransactionDescription(NamedTuple):
-    """The last transaction of a transactional id.
+    """The most recent transaction for a transactional ID.
 
-    ``timeout`` is in seconds. ``started`` is in milliseconds since 1970, and `None` if it never had a transaction.
+    Attributes
+    ----------
+    transactional_id : str
+        Transactional ID.
+    state : str
+        Transaction state, such as `"Ongoing"`, `"Empty"` or `"CompleteCommit"`.
+    producer_id : int
+        Producer ID assigned by the coordinator.
+    producer_epoch : int
+        Producer epoch, used to fence older producers.
+    timeout : float
+        Transaction timeout, in seconds.
+    started : int or None
+        Start time in milliseconds since the Unix epoch, or `None` if there has been no transaction.
+    partitions : list of TopicPartition
+        Partitions included in the transaction.
     """
 
     transactional_id: str
@@ -419,7 +771,21 @@ class TransactionDescription(NamedTuple):
 
 
 class ReplicaSize(NamedTuple):
-    """The size in bytes of one replica in a log directory."""
+    """The size of a replica in a log directory.
+
+    Attributes
+    ----------
+    topic : str
+        Topic name.
+    partition : int
+        Partition number.
+    size : int
+        Size in bytes.
+    offset_lag : int
+        Number of offsets by which the replica is behind.
+    is_future : bool
+        Whether this is the destination of a move between log directories.
+    """
 
     topic: str
     partition: int
@@ -429,7 +795,21 @@ class ReplicaSize(NamedTuple):
 
 
 class LogDir(NamedTuple):
-    """A log directory of a broker; the bytes are those of its volume, if the broker reports them."""
+    """A broker's log directory.
+
+    Attributes
+    ----------
+    broker : int
+        Node ID of the broker.
+    path : str
+        Directory path on the broker.
+    total_bytes : int or None
+        Capacity of the volume, if reported.
+    usable_bytes : int or None
+        Free space on the volume, if reported.
+    replicas : list of ReplicaSize
+        Replicas stored in the directory.
+    """
 
     broker: int
     path: str

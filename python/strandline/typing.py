@@ -1,7 +1,9 @@
-"""The types of arguments, under the names that signatures show. Use them in your own annotations too.
+"""Type aliases and protocols that appear in signatures. You can also use them in your own annotations.
 
+Examples
+--------
 >>> from strandline.typing import Duration
->>> patience: Duration = "90s"
+>>> timeout: Duration = "90s"
 """
 
 from __future__ import annotations
@@ -20,43 +22,52 @@ from strandline.scan import Committed
 from strandline.types import CommittedOffset, TopicPartition
 
 Duration: TypeAlias = float | str | timedelta
-"""Seconds, a `timedelta`, or text with a unit: "500ms", "5s", "1min", "2 hours", "7d"."""
+"""A number of seconds, a `timedelta`, or a string such as `"500ms"`, `"1min"`, `"2 hours"` or `"7d"`."""
 
 Size: TypeAlias = int | str
-"""Bytes, or text with a unit: "500kB" and "2GB" are powers of 1000; "2GiB", "512M" and "1G" are powers of 1024."""
+"""A number of bytes, or a string with a unit.
+
+`"500kB"` and `"2GB"` use powers of 1000. `"2GiB"`, `"512M"` and `"1G"` use powers of 1024.
+"""
 
 Moment: TypeAlias = int | date | str
-"""Milliseconds since 1970, a `datetime`, a `date`, or text in ISO 8601. Without a zone it is in UTC."""
+"""A point in time: milliseconds since the Unix epoch, a `datetime`, a `date` or an ISO 8601 string.
+
+Times without a time zone are treated as UTC.
+"""
 
 Position: TypeAlias = (
     SupportsIndex | Mapping[Any, SupportsIndex] | Sequence[SupportsIndex] | date | timedelta | str | Committed
 )
-"""Where reading begins or ends: "earliest", "latest", an offset, a list or dict of offsets by partition, a `datetime`
-or ISO 8601, a duration back from now ("15m", or a `timedelta`), or `committed(group_id)`."""
+"""A position in a topic at which reading starts or stops.
+
+Accepts `"earliest"`, `"latest"`, an offset, a list or dict of per-partition offsets, a `datetime`
+or ISO 8601 string, a duration before now (`"15m"` or a `timedelta`), or `committed(group_id)`.
+"""
 
 PathName: TypeAlias = str | PathLike[str]
-"""The path of a file or folder; `~` is the home folder."""
+"""A file or directory path. `~` expands to the home directory."""
 
 Paths: TypeAlias = PathName | Iterable[PathName]
-"""One path, or several."""
+"""One or more paths."""
 
 TopicName: TypeAlias = str | Topic | DataDirTopic
-"""A topic: its name, or its object."""
+"""A topic name or topic object."""
 
 Topics: TypeAlias = TopicName | Iterable[TopicName]
-"""One topic, or several."""
+"""One or more topics."""
 
 Names: TypeAlias = str | Iterable[str]
-"""One name, or several, such as those of groups or users."""
+"""One or more names, such as group IDs or usernames."""
 
 Numbers: TypeAlias = int | Iterable[int]
-"""The number of one partition or broker, or those of several."""
+"""One or more partition numbers or node IDs."""
 
 Partition: TypeAlias = tuple[TopicName, int]
-"""A `TopicPartition`, or a pair such as `("orders", 0)`."""
+"""A `TopicPartition`, or a tuple such as `("orders", 0)`."""
 
 Partitions: TypeAlias = Partition | Iterable[Partition]
-"""One partition with its topic, or several."""
+"""One or more `(topic, partition)` pairs."""
 
 Offsets: TypeAlias = (
     dict[TopicPartition, int]
@@ -66,64 +77,67 @@ Offsets: TypeAlias = (
     | dict[tuple[str, int], CommittedOffset]
     | dict[tuple[str, int], int | CommittedOffset]
 )
-"""For each partition, the next offset that a group reads."""
+"""A mapping from each partition to the next offset that a group should read."""
 
 OffsetRanges: TypeAlias = dict[TopicPartition, tuple[int, int]] | dict[tuple[str, int], tuple[int, int]]
-"""For each partition, the first offset and the one after the last."""
+"""A mapping from each partition to its `(start, end)` offsets. The end is exclusive."""
 
 Moments: TypeAlias = Mapping[TopicPartition, Moment] | Mapping[tuple[str, int], Moment]
-"""A dict with a moment for each partition."""
+"""A mapping from each partition to a point in time."""
 
 ConfigValue: TypeAlias = (
     str | int | float | bool | timedelta | PathLike[str] | Sequence[str] | SSLContext | Callable[[], Any] | None
 )
-"""The value of one of Kafka's keys. A number has the unit of its key; text such as "7d" or "2GiB" is converted."""
+"""A Kafka config value. Numbers use the config's unit. Strings such as `"7d"` or `"2GiB"` are converted."""
 
 Configs: TypeAlias = Mapping[str, Any]
-"""Values by Kafka's keys, such as `{"retention.ms": "7d"}`."""
+"""A mapping of Kafka config names to values, such as `{"retention.ms": "7d"}`."""
 
 Settings: TypeAlias = Configs | PathName
-"""Values by Kafka's keys, or the path of a properties file with them."""
+"""A mapping of Kafka config names to values, or the path to a properties file."""
 
 Format: TypeAlias = Literal["binary", "text", "utf8", "int16", "int32", "int64", "float32", "float64"]
-"""How the bytes of a key or value are read. Numbers are as Kafka's serializers write them; "utf8" means "text"."""
+"""A scalar format for decoding keys or values.
+
+Numbers are big-endian, as written by Kafka's serializers. `"utf8"` is an alias for `"text"`.
+"""
 
 
 class Buffer(Protocol):
-    """An object with bytes: `bytes`, `bytearray`, `memoryview`, or an array of numpy."""
+    """A bytes-like object, such as `bytes`, `bytearray`, `memoryview` or a NumPy array."""
 
     def __buffer__(self, flags: int, /) -> memoryview:
         """Return the bytes."""
 
 
 class Dataclass(Protocol):
-    """An instance of a dataclass."""
+    """A dataclass instance."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
 class Model(Protocol):
-    """A model of pydantic."""
+    """A pydantic model instance."""
 
     def model_dump_json(self) -> str:
-        """Return it as JSON."""
+        """Serialize the model as JSON."""
 
 
 class ProtobufMessage(Protocol):
     """An instance of a generated Protobuf class."""
 
     def SerializeToString(self) -> bytes:  # noqa: N802
-        """Return it in Protobuf's binary format."""
+        """Serialize the message in the Protobuf binary format."""
 
 
 Bytes: TypeAlias = Buffer | str
-"""Bytes, or text, which is sent as UTF-8."""
+"""A bytes-like object, or a string to be encoded as UTF-8."""
 
 Payload: TypeAlias = Bytes | dict[Any, Any] | list[Any] | Dataclass | Model
-"""A key or value to send: bytes, text, or a dict, list, dataclass or pydantic model, which is sent as JSON."""
+"""A record key or value. Dicts, lists, dataclasses and pydantic models are sent as JSON by default."""
 
 Headers: TypeAlias = Mapping[str, Bytes | None] | Iterable[tuple[str, Bytes | None]]
-"""The headers of a record: a dict, or pairs, in which a name may be repeated."""
+"""Record headers, as a dict or as `(name, value)` pairs. Pairs allow duplicate names."""
 
 Mask: TypeAlias = (
     list[str]
@@ -132,43 +146,50 @@ Mask: TypeAlias = (
         [str, bytes | None, bytes | None, list[tuple[str, bytes | None]]], tuple[bytes | None, bytes | None, Headers]
     ]
 )
-"""What a snapshot hides: the names of fields, or a function that gets the topic, the key, the value and optionally the
-headers of a record, and returns those to store."""
+"""The data to mask in `Client.snapshot`.
+
+Either a list of field names, or a function that receives a record's topic, key, value and
+optionally headers, and returns the replacement key, value and headers.
+"""
 
 RebalanceCallback: TypeAlias = Callable[[list[TopicPartition]], object]
-"""A function that gets the partitions that were assigned, revoked or lost."""
+"""A function called with the partitions that were assigned, revoked or lost."""
 
 AsyncRebalanceCallback: TypeAlias = Callable[[list[TopicPartition]], Awaitable[object] | object]
-"""A `RebalanceCallback` that may be `async`."""
+"""A `RebalanceCallback` that can also be a coroutine function."""
 
 
 class ArrowSchema(Protocol):
-    """The names and types of columns, such as a `pyarrow.Schema`."""
+    """An Arrow-compatible schema, such as a `pyarrow.Schema`."""
 
     def __arrow_c_schema__(self) -> object:
-        """Return it through Arrow's PyCapsule interface."""
+        """Export the schema through the Arrow PyCapsule interface."""
 
 
 Schema: TypeAlias = ArrowSchema | type[Any] | str | Mapping[str, Any]
-"""A declared schema: one of Arrow, a pydantic model, a dataclass, a generated Protobuf class, or the text of an Avro,
-Protobuf or JSON schema. A dict has names with Arrow's types, or is such a text, parsed."""
+"""A schema for writing records.
+
+Accepts an Arrow schema, a dict of field names to Arrow types, a pydantic model, a dataclass, a
+generated Protobuf class, or an Avro, Protobuf or JSON Schema definition. Avro and JSON Schema
+definitions can be strings or parsed dicts.
+"""
 
 ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf"]
-"""The format in which keys or values are written. All but "json" begin with the id of their schema in a registry."""
+"""A format for writing keys or values. All except `"json"` prefix the data with a registry schema ID."""
 
 
 KeyReading: TypeAlias = Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
-"""The format in which keys are read. "avro", "protobuf" and "json-schema" are other names for "schema"."""
+"""A format for decoding keys. `"avro"`, `"protobuf"` and `"json-schema"` are aliases for `"schema"`."""
 
 ValueReading: TypeAlias = KeyReading | Literal["debezium"]
-"""The format in which values are read."""
+"""A format for decoding values."""
 
 ReadSchema: TypeAlias = ArrowSchema | type[Any] | Mapping[str, Any]
-"""The fields that are read from values: a schema of Arrow, a dict of names and Arrow's types, or a model."""
+"""A schema for reading values: an Arrow schema, a dict of field names to Arrow types, or a model class."""
 
 
 class ReadOptions(TypedDict, total=False):
-    """How the records of a topic become rows, in scans, streams, `sql` and jobs. `Topic.scan` describes each."""
+    """Decoding options shared by scans, streams, `sql` and jobs. See `Topic.scan` for details."""
 
     partitions: Numbers | None
     columns: Sequence[str] | dict[str, str] | None
@@ -180,7 +201,7 @@ class ReadOptions(TypedDict, total=False):
 
 
 class ScanOptions(ReadOptions, total=False):
-    """The keywords of `Topic.scan`, for its short forms such as `Topic.head`."""
+    """Keyword arguments that shorthand methods such as `Topic.head` forward to `Topic.scan`."""
 
     start: Position
     end: Position
@@ -195,24 +216,24 @@ class ScanOptions(ReadOptions, total=False):
 
 
 class ArrowStream(Protocol):
-    """A table: a frame of pandas or polars, a table of pyarrow, a relation of DuckDB, or a `Scan`."""
+    """An Arrow-compatible table: a pandas or polars DataFrame, pyarrow Table, DuckDB relation or `Scan`."""
 
     def __arrow_c_stream__(self, requested_schema: Any = None) -> object:
-        """Return it through Arrow's PyCapsule interface."""
+        """Export the table through the Arrow PyCapsule interface."""
 
 
 class ArrowArray(Protocol):
-    """One batch of rows, such as a `pyarrow.RecordBatch`."""
+    """An Arrow-compatible batch of rows, such as a `pyarrow.RecordBatch`."""
 
     def __arrow_c_array__(self, requested_schema: Any = None) -> Any:
-        """Return it through Arrow's PyCapsule interface."""
+        """Export the batch through the Arrow PyCapsule interface."""
 
 
 FrameKind: TypeAlias = Literal["polars", "pandas", "pyarrow"]
-"""The library whose frame is returned."""
+"""The DataFrame library to use for a result."""
 
 Input: TypeAlias = Rows | Table | State | TopicName | ArrowStream
-"""An input of a pipeline: the result of `rows`, `table` or `state`, a frame, or a topic, which means its `rows`."""
+"""A pipeline input: `rows(...)`, `table(...)`, `state(...)`, a DataFrame, or a topic (read as `rows`)."""
 
 
 class _Inputs(TypedDict):
@@ -220,7 +241,7 @@ class _Inputs(TypedDict):
 
 
 class PipelineOptions(_Inputs, total=False):
-    """The keywords of `Pipeline`, of which `inputs` is required."""
+    """Keyword arguments for `Pipeline`. `inputs` is required."""
 
     output: TopicName | None
     key: str | list[str] | Mapping[str, str | list[str]] | None
@@ -239,7 +260,7 @@ class PipelineOptions(_Inputs, total=False):
 
 
 CapturedTables: TypeAlias = str | Sequence[str] | Mapping[str, Sequence[str] | None]
-"""The tables of a capture. A dict has the columns of each table, or `None` for all of them."""
+"""The tables to capture. A dict maps each table to a list of columns, or to `None` for all columns."""
 
 
 class _Source(TypedDict):
@@ -247,7 +268,7 @@ class _Source(TypedDict):
 
 
 class CaptureOptions(_Source, total=False):
-    """The keywords of `Capture`, of which `tables` is required."""
+    """Keyword arguments for `Capture`. `tables` is required."""
 
     publication: str | None
 
@@ -257,7 +278,7 @@ class _Target(TypedDict):
 
 
 class SinkOptions(_Target, total=False):
-    """The keywords of `Sink`, of which `table` is required."""
+    """Keyword arguments for `Sink`. `table` is required."""
 
     key: str | Sequence[str] | None
     columns: Sequence[str] | Mapping[str, str] | None
@@ -269,7 +290,7 @@ class SinkOptions(_Target, total=False):
 
 
 class ExportOptions(TypedDict, total=False):
-    """The keywords of `Export`."""
+    """Keyword arguments for `Export`."""
 
     format: Literal["parquet", "delta"]
     schema: ReadSchema | None
@@ -286,7 +307,7 @@ class ExportOptions(TypedDict, total=False):
 
 
 class MirrorOptions(TypedDict, total=False):
-    """The keywords of `Mirror`."""
+    """Keyword arguments for `Mirror`."""
 
     topics: Topics | None
     start: Literal["earliest", "latest"] | Moment

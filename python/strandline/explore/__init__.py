@@ -1,7 +1,11 @@
-"""Finds where a consumer loses or doubles work, and compares two versions of one on recorded traffic.
+"""Crash testing and replay testing for Kafka applications.
 
-The fixtures `kafka_explore` and `kafka_replay` call these functions. This module does not depend on pytest.
+`explore` finds the crash points at which a consumer loses or duplicates work. `replay` compares two
+versions of a program on recorded traffic. They back the `kafka_explore` and `kafka_replay`
+fixtures, but do not depend on pytest.
 
+Examples
+--------
 >>> import strandline as sl
 >>> from strandline.explore import explore
 >>> def seed(cluster: sl.Cluster) -> None:
@@ -67,63 +71,74 @@ def explore(
     trace: Paths = (),
     cluster: Cluster | None = None,
 ) -> Report:
-    """Run a program with a fault at each point where it can be interrupted, and report lost and doubled work.
+    """Inject a fault at each of a program's crash points, and report lost or duplicated work.
 
-    Each run has a fork of the seeded cluster, an empty folder, and the program in a child process. Its outcome is
-    compared with that of three runs without faults.
+    Each run executes the program in a child process, with its own fork of the seeded cluster and an
+    empty directory. The outcome is compared with a baseline from three fault-free runs.
 
     Parameters
     ----------
     program : callable or list of str
-        A function or coroutine function that takes a `Run`, or nothing. Or a command, in which `{bootstrap_servers}`
-        and `{folder}` are replaced. Both get the variables `KAFKA_BOOTSTRAP_SERVERS` and `STRANDLINE_RUN_FOLDER`.
-        A parameter with a default gets the `Run` only if it is named `run` or annotated as one.
+        Program to test. A function or coroutine function can take a `Run` or no arguments. A parameter
+        with a default value receives the `Run` only if it is named `run` or annotated as `Run`.
+
+        A list is run as a command, with `{bootstrap_servers}` and `{folder}` substituted. Either kind
+        of program can also read the `KAFKA_BOOTSTRAP_SERVERS` and `STRANDLINE_RUN_FOLDER` environment
+        variables.
     seed : callable, optional
-        Gets a `Cluster` once, and writes the program's input. A few records are enough. It may be `async def`.
+        Function or coroutine function that receives a `Cluster` and writes the program's input. It runs
+        once. A few records are enough.
     outcome : callable, optional
-        Gets the `Run` after its end, and returns the work that was done, as a list in any order, or as the rows of a
-        data frame. By default the keys and values of the committed records in the topics that the program wrote to.
+        Function that receives the finished `Run` and returns the completed work, as a list or DataFrame
+        in any order. Defaults to the keys and values of the committed records in the program's output
+        topics.
     expect : {"at_least_once", "at_most_once", "exactly_once"}, default "at_least_once"
-        The guarantee to check.
+        Delivery guarantee to check.
     done : callable, optional
-        Gets the `Run`, and returns whether the work is done. By default that is when the program's groups have
-        committed their inputs to the end.
+        Function that receives the `Run` and returns whether the program has finished its work. By
+        default, the work is finished once the program's groups have committed all their input.
     reset : callable, optional
-        Gets the `Run` before its start, and empties what the program keeps outside `run.folder`.
+        Function that receives the `Run` before it starts and clears any state that the program keeps
+        outside `run.folder`.
     schedule : str, optional
-        Run only these faults, as a report names them: "stall:billing.py:23#1".
+        Run only this fault schedule, copied from a report, such as `"stall:billing.py:23#1"`.
     faults : {1, 2}, default 1
-        With 2, pairs of faults follow the single ones.
+        Maximum number of faults per run. With 2, pairs are tested after single faults.
     kinds : list of str, optional
-        The faults to try, of "stall", "hold", "lose", "kill", "kill-after", "zombie", "raise" and "refuse"; by
-        default all.
+        Kinds of faults to inject: `"stall"`, `"hold"`, `"lose"`, `"kill"`, `"kill-after"`, `"zombie"`,
+        `"raise"` and `"refuse"`. Defaults to all.
     max_runs : int, default 200
-        The largest number of schedules to try.
+        Maximum number of schedules to test.
     repeats : int, default 3
-        How often a failed run is repeated. It is a finding if it fails again.
+        Number of times to repeat a failed run. A failure counts as a finding only if it recurs.
     find_all : bool, default False
-        Go on after the first finding.
+        Continue after the first finding.
     allow_stuck : bool, default False
-        List stuck runs in the report, but not as findings.
+        Report stuck runs without counting them as findings.
     workers : int, optional
-        How many runs go side by side. By default two for each core, from 4 to 8, and one if there is a `reset`.
+        Number of concurrent runs. Defaults to two per CPU core (at least 4 and at most 8), or 1 if
+        `reset` is given.
     timeout : float, str or timedelta, default 15.0
-        A run is stuck after this many seconds without progress, or after ten times as long in all.
-    trace : list of path-like, optional
-        Files and folders of installed packages whose lines are points too. Those of all other files are.
+        Seconds without progress after which a run is considered stuck. The total run time is limited to
+        ten times this value.
+    trace : path-like or list of path-like, optional
+        Files or directories of installed packages in which to inject faults. Code outside installed
+        packages is always traced.
     cluster : Cluster, optional
-        A cluster to begin with, which is not changed. It must have one broker, and neither TLS nor users.
+        Cluster to fork as the starting state. It is not modified, and must have a single broker without
+        TLS or authentication.
 
     Returns
     -------
     Report
-        Its `check()` fails if there is a finding.
+        The results. Call `check()` to raise an `AssertionError` if there are findings.
 
     Raises
     ------
     ExplorationError
-        If without any fault the program fails, does not finish, does nothing, or does different work each time.
-        Also if `outcome` or `done` raises an exception after a fault; the error has the schedule and the story.
+        If the program fails, hangs, does nothing or is nondeterministic even without faults. Also
+        raised if `outcome` or `done` fails after a fault, in which case the message includes the
+        schedule and the sequence of events.
     """
     if expect not in EXPECTATIONS:
         raise ValueError(f"expect is {expect!r}: it must be one of {', '.join(EXPECTATIONS)}")
@@ -168,39 +183,50 @@ def replay(
     timeout: Duration = 15.0,
     config: Settings | None = None,
 ) -> Differences:
-    """Run two versions of a program on forks of a snapshot, and return what they wrote differently.
+    """Run two versions of a program on forks of a snapshot, and compare their output.
 
     Parameters
     ----------
     snapshot : path-like or Cluster
-        A snapshot, or a cluster with one broker, which is not changed.
-    old, new : callable or list of str
-        The programs, as in `explore`. They run one after the other.
+        Snapshot or single-broker cluster that holds the input. It is not modified.
+    old : callable or list of str
+        Baseline version: a function that takes a `Run` or no arguments, or a command in which
+        `{bootstrap_servers}` and `{folder}` are substituted.
+    new : callable or list of str
+        Version under test, in either form. It runs after `old` has finished.
     ignore : str or list of str, optional
-        Headers and fields of JSON values that do not count, as in `Cluster.diff`. Timestamps and offsets never count.
+        Headers (`"header:trace"`) and JSON fields (`"card.number"`) to ignore. Timestamps and offsets
+        are always ignored.
     by : {"key", "offset"}, default "key"
-        Match the records of each key in their order, or those of each partition. If the records of a key, or those
-        without one, are in several partitions or may come from several, "key" matches them in any order.
-    topics : str, Topic or list of those, optional
-        The topics to compare; by default those that either version wrote to.
+        Whether to pair records in order within each key or within each partition. With `"key"`, order
+        is ignored if a key's records span multiple partitions or may originate from several. Records
+        without a key are treated as one key.
+    topics : str, Topic or list of str or Topic, optional
+        Topics to compare. Defaults to those that either version wrote to.
     rewind : bool, default True
-        First set all groups back to the earliest records. Otherwise they go on at their committed offsets.
-    done, reset : callable, optional
-        As in `explore`.
+        Reset all groups to the earliest offsets first. If `False`, they resume from their committed
+        offsets.
+    done : callable, optional
+        Function that receives the `Run` and returns whether the program has finished its work. By
+        default, the work is finished once the program's groups have committed all their input.
+    reset : callable, optional
+        Function that receives the `Run` before it starts and clears any state that the program keeps
+        outside `run.folder`.
     timeout : float, str or timedelta, default 15.0
-        How many seconds a program may make no progress.
-    config : dict, optional
-        The broker's keys for the cluster that starts from a snapshot.
+        Seconds without progress after which a program is considered stuck.
+    config : dict or path-like, optional
+        Broker configuration for the cluster restored from the snapshot.
 
     Returns
     -------
     Differences
-        A row for each difference, with the new version's record `here` and the old one's `there`.
+        One row per difference, with the new version's output in `here` and the old version's in
+        `there`.
 
     Raises
     ------
     ExplorationError
-        If a version fails or does not finish, or neither writes to a topic.
+        If either version fails or hangs, or neither writes any records.
     ValueError
         If one of `topics` does not exist, or neither version writes to any of them.
     """

@@ -15,30 +15,33 @@ if TYPE_CHECKING:
 
 
 class ExplorationError(StrandlineError, RuntimeError):
-    """The program cannot be explored.
+    """A crash test or replay test could not run.
 
-    Without any fault it fails, does not finish, or does different work each time. Or `outcome` or `done` raises an
-    exception after a fault, or the explorer itself fails.
+    Raised if the program fails, hangs or is nondeterministic even without faults, if `outcome` or
+    `done` raises an exception after a fault, or if the explorer itself fails.
     """
 
 
 @dataclass(frozen=True)
 class Result:
-    """How one run has ended.
+    """The result of one run.
 
     Attributes
     ----------
     schedule : str
-        Its faults, as `schedule=` takes them.
+        Injected faults, in the format accepted by `explore(schedule=...)`.
     verdict : {"clean", "lost", "doubled", "changed", "stuck", "not reached"}
-        "lost" if work is lost, even if other work is doubled. "changed" if an item is missing and a new one is there,
-        as with a wrong sum. "not reached" if a fault's point did not occur.
-    lost, doubled : list
-        The items that the outcome lacks, and those that it has too often.
+        How the outcome compares with the baseline. `"lost"` takes precedence over `"doubled"`.
+        `"changed"` means that one item was replaced by another, as with an incorrect sum.
+        `"not reached"` means that the program never hit the crash point.
+    lost : list
+        Items missing from the outcome.
+    doubled : list
+        Items that appear more often than in the baseline.
     story : list of str
-        What happened.
+        Sequence of events in the run.
     detail : str
-        Why a run is stuck, with the program's stack and the end of its output.
+        For a stuck run, the reason, the program's stack trace and its most recent output.
     """
 
     schedule: str
@@ -51,17 +54,20 @@ class Result:
 
 @dataclass(frozen=True)
 class Finding:
-    """A run that breaks the guarantee or is stuck.
+    """A run that violated the delivery guarantee or got stuck.
 
     Attributes
     ----------
     result : Result
+        Details of the run.
     summary : str
-        Such as "order 0 is lost".
-    failed, repeats : int
-        How many of the repeats of its schedule have failed, and how many there were.
+        Short description, such as `"order 0 is lost"`.
+    failed : int
+        Number of repeats that also failed.
+    repeats : int
+        Number of times that the schedule was repeated.
     hint : str
-        The usual remedy, if there is one.
+        Suggested fix, if there is one.
     """
 
     result: Result
@@ -81,24 +87,24 @@ class Finding:
 
 @dataclass(repr=False)
 class Report:
-    """What an exploration has found, tried and left out; printing it shows all of that.
+    """The results of `explore`. Print the report for a readable summary.
 
     Attributes
     ----------
     expect : str
-        The guarantee that was checked.
+        Delivery guarantee that was checked.
     findings : list of Finding
-        The runs that failed, and failed again when they were repeated.
+        Reproducible failures.
     doubts : list of Finding
-        The runs that failed only once, and stuck runs if those are allowed.
+        Failures that did not recur, and stuck runs if `allow_stuck` is set.
     results : list of Result
-        One for each schedule that was tried.
+        Result of each tested schedule.
     not_tried : list of str
-        What was left out, and why.
+        Faults that were skipped, with reasons.
     warnings : list of str
-        What makes a report without findings doubtful, such as a seeded topic that was never read.
+        Reasons that the test may have missed a bug, such as a seeded topic that was never read.
     seconds : float
-        How long it took.
+        Elapsed time.
     """
 
     expect: Expectation
@@ -110,12 +116,12 @@ class Report:
     seconds: float = 0.0
 
     def check(self) -> None:
-        """Fail if there is a finding.
+        """Assert that there are no findings.
 
         Raises
         ------
         AssertionError
-            With the text of the report.
+            If there are findings. The message contains the full report.
         """
         __tracebackhide__ = True
         if self.findings:

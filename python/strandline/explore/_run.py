@@ -19,19 +19,31 @@ _BACKOFFS = {"retry_backoff_ms": 20, "reconnect_backoff_ms": 20}
 
 
 class Run:
-    """One run of a program: its own fork of the cluster, and an empty folder.
+    """The environment for one run of a program: a fork of the cluster and an empty directory.
 
-    The configs shorten the client's timers, and let a group without offsets begin at the earliest record. They leave
-    commits, acknowledgements and idempotence as the client has them.
+    `explore` and `replay` create this object and pass it to your functions. Its client configs shorten
+    timers and start new groups at the earliest offset. They keep the client's defaults for auto-commit,
+    acknowledgements and idempotence.
+
+    Parameters
+    ----------
+    bootstrap_servers : str
+        Address of the run's cluster.
+    folder : Path
+        Directory for the program's files.
+    schema_registry_url : str, optional
+        URL of the cluster's schema registry.
+    is_stopping : callable, optional
+        Function that supplies the value of `stopping`.
 
     Attributes
     ----------
     bootstrap_servers : str
-        The address of the run's cluster.
+        Address that the program should connect to.
     folder : Path
-        For the program's files. It stays the same when the program is started again, and is deleted after the run.
+        Directory that persists across program restarts and is deleted after the run.
     schema_registry_url : str or None
-        The URL of the cluster's schema registry, if it has one.
+        Schema registry URL, or `None` if the cluster has no registry.
     """
 
     def __init__(
@@ -49,21 +61,22 @@ class Run:
 
     @property
     def stopping(self) -> bool:
-        """Whether the program should end in an orderly way. A program that never reads this gets SIGTERM instead."""
+        """Whether the program should shut down gracefully. If it never checks this, it receives SIGTERM."""
         return self._is_stopping()
 
     @property
     def config(self) -> dict[str, Any]:
-        """The config for a consumer of confluent-kafka. A producer takes it too, and logs the keys that it ignores."""
+        """A confluent-kafka consumer config. Producers also accept it, and log the settings that they ignore."""
         return self.consumer_config("librdkafka")
 
     def consumer_config(self, style: Literal["librdkafka", "strandline", "aiokafka", "kafka-python"]) -> dict[str, Any]:
-        """Return the config of a consumer, without a group.
+        """Return a consumer config for this run, without a group ID.
 
         Parameters
         ----------
         style : {"librdkafka", "strandline", "aiokafka", "kafka-python"}
-            The client. confluent-kafka takes the dict, and the others take it as keywords.
+            Client library. Pass the result to confluent-kafka as a dict, and to the others as keyword
+            arguments.
         """
         if style == "librdkafka":
             # With group.protocol=consumer, librdkafka refuses heartbeat.interval.ms, so that is not shortened.
@@ -73,12 +86,13 @@ class Run:
         return {**self.producer_config(style), **timers, "auto_offset_reset": "earliest"}
 
     def producer_config(self, style: Literal["librdkafka", "strandline", "aiokafka", "kafka-python"]) -> dict[str, Any]:
-        """Return the config of a producer.
+        """Return a producer config for this run.
 
         Parameters
         ----------
         style : {"librdkafka", "strandline", "aiokafka", "kafka-python"}
-            The client. confluent-kafka takes the dict, and the others take it as keywords.
+            Client library. Pass the result to confluent-kafka as a dict, and to the others as keyword
+            arguments.
         """
         if style == "librdkafka":
             config = {"bootstrap.servers": self.bootstrap_servers, "retry.backoff.ms": 20, "reconnect.backoff.ms": 20}
@@ -94,12 +108,17 @@ class Run:
         return {"bootstrap_servers": self.bootstrap_servers, **backoffs}
 
     def messages(self, topic: str) -> list[Message]:
-        """Return the committed records of a topic, by partition and offset; none if the topic does not exist.
+        """Read all committed messages in a topic.
 
         Parameters
         ----------
         topic : str
-            Its name.
+            Topic name.
+
+        Returns
+        -------
+        list of Message
+            The messages, ordered by partition and offset. Empty if the topic does not exist.
         """
         return committed(self.bootstrap_servers, topic)
 

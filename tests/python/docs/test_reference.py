@@ -17,12 +17,12 @@ ERRORS = REFERENCE / "errors.md"
 def page_of_errors() -> str:
     """Return the page with a row for each exception: first those of Strandline, then those of Kafka."""
     errors = {*(getattr(sl.errors, name) for name in sl.errors.__all__), sl.PipelineError, ExplorationError}
-    own = ["## Strandline's errors", "", "| exception | it is also a | meaning |", "|---|---|---|"]
-    kafka = ["## Kafka's errors", "", "| exception | code | retriable | meaning |", "|---|---:|---|---|"]
+    own = ["## Strandline errors", "", "| Exception | Inherits from | Description |", "|---|---|---|"]
+    kafka = ["## Kafka protocol errors", "", "| Exception | Code | Retriable | Description |", "|---|---:|---|---|"]
     for error in sorted(errors, key=lambda error: error.__name__):
         summary = " ".join((inspect.getdoc(error) or "").partition("\n\n")[0].split())
         if coded := re.fullmatch(r"[A-Z_]+ \((-?\d+)\): (.*)", summary):
-            also = "".join(f" It is also a `{base.__name__}`." for base in error.__bases__[1:])
+            also = "".join(f" Inherits from `{base.__name__}`." for base in error.__bases__[1:])
             kafka.append(
                 f"| `{error.__name__}` | {coded[1]} | {'yes' if error.retriable else 'no'} | {coded[2]}{also} |"
             )
