@@ -1,5 +1,6 @@
-"""An extension of griffe, which prepares the stub for the Python reference of the site."""
+"""A griffe extension that prepares docstrings for the Python reference and turns warnings into errors."""
 
+import logging
 import re
 
 import griffe
@@ -9,11 +10,22 @@ MODULES_WITH_PAGES = ("explore", "testing", "types", "typing")
 VARIADIC = (griffe.ParameterKind.var_positional, griffe.ParameterKind.var_keyword)
 
 
+class FailOnWarning(logging.Handler):
+    """Fails the build on a griffe or mkdocstrings warning, which `zensical build --strict` only prints."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Raise the warning as an error."""
+        raise RuntimeError(f"warning in the Python reference: {record.getMessage()}")
+
+
+logging.getLogger("mkdocs.plugins").addHandler(FailOnWarning(logging.WARNING))
+
+
 class Reference(griffe.Extension):
     """Shows each class as a program sees it, without the private bases that the stub needs for type checkers."""
 
     def on_class(self, *, cls: griffe.Class, **_: object) -> None:
-        """Give each method the docstring that its private base has, and show `__new__` as the constructor."""
+        """Copy method docstrings from private base classes, and show `__new__` as the constructor."""
         for base in cls.mro():
             for name, member in cls.members.items():
                 shared = base.members[name].docstring if name in base.members else None
@@ -25,24 +37,45 @@ class Reference(griffe.Extension):
             # Such a member exists only to tell the users of other clients what to call instead.
             if not member.is_alias and member.docstring and member.docstring.value.startswith("Not available"):
                 cls.del_member(name)
-        begin_with_example(cls)
+        if "native" in cls.parameters and "__init__" in cls.members:
+            # Only the extension module can call a constructor that wraps a native object.
+            cls.del_member("__init__")
         new = cls.members.get("__new__")
         if isinstance(new, griffe.Function) and "__init__" not in cls.members:
             cls.set_member("__init__", griffe.Function("__init__", parameters=new.parameters))
+        # This parses the class docstring, so the constructor's parameters must already be known.
+        begin_with_example(cls)
         for member in [cls, *cls.members.values()]:
-            if isinstance(member, griffe.Class | griffe.Function):
+            if isinstance(member, griffe.Class | griffe.Function) and not is_placeholder(member):
+                allow_unpacked_options(member)
                 follow_signature(member)
                 fence_examples(member)
 
     def on_function(self, *, func: griffe.Function, **_: object) -> None:
         """Correct the docstring of a function that is not a method."""
         if func.parent and func.parent.is_module:
+            allow_unpacked_options(func)
             follow_signature(func)
             fence_examples(func)
 
     def on_module(self, *, mod: griffe.Module, **_: object) -> None:
         """Correct the docstring of a module."""
         fence_examples(mod)
+
+
+def is_placeholder(owner: griffe.Class | griffe.Function) -> bool:
+    """Return whether a stub method only holds a docstring for its blocking and asyncio overrides."""
+    return [parameter.name for parameter in owner.parameters] == ["self", "args", "kwargs"]
+
+
+def allow_unpacked_options(owner: griffe.Class | griffe.Function) -> None:
+    """Let a docstring describe the keys of `**options: Unpack[...]`, which griffe would report as unknown.
+
+    `tests/python/docs/test_parameters.py` checks those names against the TypedDict.
+    """
+    annotations = [str(parameter.annotation) for parameter in owner.parameters]
+    if owner.docstring and any(annotation.startswith("Unpack[") for annotation in annotations):
+        owner.docstring.parser_options = {**owner.docstring.parser_options, "warn_unknown_params": False}
 
 
 def begin_with_example(cls: griffe.Class) -> None:
@@ -90,4 +123,4 @@ def follow_parameter(owner: griffe.Class | griffe.Function, described: griffe.Do
     docstring = owner.docstring.value if owner.docstring else ""
     named = re.search(rf"(?m)^{name} : .*, default (.+)$", docstring)
     if named and str(described.value) == "None" != named[1]:
-        described.description = f"{described.description} By default `{named[1]}`.".lstrip()
+        described.description = f"{described.description} Defaults to `{named[1]}`.".lstrip()

@@ -68,7 +68,7 @@ def test_each_default_is_that_of_the_signature(pages: dict[str, str]) -> None:
             checked[owner, name] = shown
     assert checked["strandline.Cluster.queue", "acknowledgement"] == "'implicit'"
     assert checked["strandline.Cluster.async_queue", "group_id"] is None
-    assert 'By default "latest".' in words(pages["cluster"])
+    assert 'Defaults to "latest".' in words(pages["cluster"])
 
 
 def test_each_page_begins_with_an_example(pages: dict[str, str]) -> None:
