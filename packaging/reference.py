@@ -120,6 +120,9 @@ def follow_parameter(owner: griffe.Class | griffe.Function, described: griffe.Do
         described.annotation = parameter.annotation
         if parameter.kind not in VARIADIC:
             described.value = parameter.default
+    elif isinstance(described.annotation, griffe.ExprTuple):
+        # griffe parses a set of choices as a tuple.
+        described.annotation = " | ".join(map(str, described.annotation.elements))
     docstring = owner.docstring.value if owner.docstring else ""
     named = re.search(rf"(?m)^{name} : .*, default (.+)$", docstring)
     if named and str(described.value) == "None" != named[1]:

@@ -6,7 +6,7 @@ Kafka error code has its own class: for example, `UNKNOWN_TOPIC_OR_PARTITION` ra
 `UnknownTopicOrPartitionError`.
 
 Some classes also inherit from built-in exceptions. `RequestTimedOutError` is a `TimeoutError`,
-`NetworkError` is a `ConnectionError`, and `InvalidConfigError` and `InvalidRequestError` are both a
+`NetworkError` is a `ConnectionError`, and `InvalidConfigError` and `InvalidRequestError` both inherit from
 `ValueError`.
 
 Examples

@@ -43,7 +43,7 @@ class CommittedOffset(NamedTuple):
     offset : int
         Next offset that the group will read.
     metadata : str
-        Application-defined text stored with the commit.
+        Application-defined text stored with the commit. Empty by default.
     leader_epoch : int or None
         Leader epoch of the last consumed record, if known.
     """
@@ -354,11 +354,11 @@ class Acl(NamedTuple):
     resource_name : str
         Resource name, or `"*"` for all. The cluster resource is named `"kafka-cluster"`.
     pattern_type : str
-        `"LITERAL"` for an exact match, or `"PREFIXED"` to treat `resource_name` as a prefix.
+        `"LITERAL"` (the default) for an exact match, or `"PREFIXED"` to treat `resource_name` as a prefix.
     host : str
-        Client IP address, or `"*"` for any.
+        Client IP address, or `"*"` (the default) for any.
     permission : str
-        `"ALLOW"` or `"DENY"`.
+        `"ALLOW"` (the default) or `"DENY"`.
     """
 
     principal: str

@@ -19,7 +19,20 @@ CROSS_REFERENCE = re.compile(r"(As (in|for)|See|Like) `")
 # Only the library constructs these classes.
 INTERNAL_CONSTRUCTORS = {
     f"strandline.{name}"
-    for name in "AsyncQueue Differences Group Hits Job Metrics Queue Requests Run Scan Stream ViewRun".split()
+    for name in [
+        "AsyncQueue",
+        "Differences",
+        "Group",
+        "Hits",
+        "Job",
+        "Metrics",
+        "Queue",
+        "Requests",
+        "Run",
+        "Scan",
+        "Stream",
+        "ViewRun",
+    ]
 }
 
 
