@@ -57,6 +57,7 @@ def in_time(ask: Callable[[], _T]) -> _T:
 
 
 def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
+    """Render a summary line, an optional note and the first `MAX_ROWS` rows as HTML."""
     rows = list(rows)
     content = f"<div>{escape(sentence)}</div>" + (f"<div>{escape(note)}</div>" if note else "")
     if not rows:
@@ -66,6 +67,7 @@ def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], 
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Render rows as an HTML table, escaping every cell."""
     lines = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
     lines += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
     return f"<table>{''.join(f'<tr>{row}</tr>' for row in lines)}</table>"
@@ -76,6 +78,7 @@ def _text(cell: object) -> str:
 
 
 def size_text(size: int) -> str:
+    """Format a byte count with a decimal unit, such as "1.5 MB"."""
     if size < 1000:
         return f"{size} bytes"
     value, unit = size / 1000, "kB"
