@@ -127,6 +127,7 @@ __all__ = [
     "NativeAsyncJobs",
     "NativeBatch",
     "NativeBatches",
+    "NativeIndex",
     "NativeJobs",
     "NativeMirror",
     "NativeObjects",
@@ -638,25 +639,77 @@ class _Connected:
         by: str | Sequence[str] | None = None,
         every: Duration | None = None,
         start: Position | None = None,
-        parse_dates: bool = False,
+        params: Sequence[Any] | Mapping[str, Any] | None = None,
+        partitions: Numbers | None = None,
+        columns: Sequence[str] | dict[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        schema: ReadSchema | None = None,
+        parse_dates: bool | Sequence[str] = False,
+        errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
         **tables: Any,
     ) -> View:
-        """Create a view: the result of an SQL query, kept up to date in a topic. It sends no request yet.
+        """Create a materialized view, which keeps a query's result current in a topic.
+
+        No request is sent until the view runs.
 
         Parameters
         ----------
         name : str
-            The topic of the result, which `sql` reads as `views.NAME`.
+            The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
         query : str
-            Any query that `sql` takes.
-        key, by, every, start, parse_dates, value_format, **tables
-            See `View`. `key` names the columns that identify a row of the result.
+            Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
+        key : str or list of str, optional
+            The result columns that identify a row. Required unless the result has at most one row.
+        by : str or list of str, optional
+            Key columns that split the query into independent groups, so that a refresh recomputes only the changed
+            groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
+        every : float, str or timedelta, optional
+            Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
+        start : position, optional
+            Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+        params : list or dict, optional
+            Values for the query's `?` or `$name` placeholders.
+        partitions : int or list of int, optional
+            The partitions to read from each input topic. Defaults to all.
+        columns : list of str or dict, optional
+            The columns to read from each input topic, or a mapping from new names to columns.
+        key_format : str, default "auto"
+            How to decode the keys of the input topics.
+        schema : pyarrow.Schema, dict or type, optional
+            The fields and types of the input values. By default they are inferred or read from the schema registry.
+        parse_dates : bool or list of str, default False
+            Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
+        errors : {"raise", "null", "column"}, default "raise"
+            How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
+            the reason in an extra column.
+        value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
+            The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+        **tables : Scan, Topic or DataFrame
+            Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
+            its topic past its end. A table may be named after a read option, as in ``errors=frame``.
 
         Returns
         -------
         View
-            It has `run`, `start` and `status`.
+            Call `run` or `start` to maintain the result.
+
+        Raises
+        ------
+        TypeError
+            If a keyword is neither an option nor a table.
+        ValueError
+            If the name or an option is invalid.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send_table("orders", [{"amount": 30}, {"amount": 12}])
+        ...     view = cluster.view("revenue", "SELECT sum(amount) FROM orders")
+        ...     _ = view.run(until="latest")
+        ...     cluster.sql("FROM views.revenue").fetchall()
+        [(42,)]
         """
     def export(self, name: str, topic: TopicName, target: PathName, **options: Unpack[ExportOptions]) -> Export:
         """Create an export: the records of a topic, written to Parquet files or a Delta table exactly once.
@@ -6816,6 +6869,30 @@ class NativeBatch:
     def __arrow_c_array__(self, requested_schema: object | None = None) -> tuple[object, object]: ...
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object: ...
     def __len__(self) -> int: ...
+
+@final
+class NativeIndex:
+    """An index from keys and groups to row numbers."""
+    def __new__(cls) -> Self: ...
+    def live_count(self) -> int: ...
+    def head_count(self) -> int: ...
+    def first_live(self) -> int | None: ...
+    def apply(self, batch: object) -> None: ...
+    def expire(self, log_starts: dict[int, int]) -> None: ...
+    def commit(self) -> tuple[NativeBatch, NativeBatch, NativeBatch]: ...
+    def record_mask(self, all_heads: bool) -> NativeBatch: ...
+    def append(self, count: int) -> None: ...
+    def remove(self, batch: object) -> None: ...
+    def live_mask(self, start: int, end: int) -> NativeBatch: ...
+    def find(self, batch: object) -> NativeBatch: ...
+    def key_rows(self, batch: object) -> NativeBatch: ...
+    def assign_groups(self, batch: object) -> None: ...
+    def clear_groups(self) -> None: ...
+    def take_touched_groups(self) -> NativeBatch: ...
+    def count_group_rows(self, batch: object) -> int: ...
+    def group_rows(self, batch: object) -> NativeBatch: ...
+    def needs_compaction(self) -> bool: ...
+    def compact(self, keep_tombstones: bool) -> None: ...
 
 _MirrorCounts = tuple[dict[str, tuple[str, int, str | None]], int]
 _MirrorDetails = tuple[dict[str, list[int]], dict[str, bool], list[str]]

@@ -5,6 +5,7 @@ pub mod batches;
 pub(crate) mod capsules;
 pub mod data_dir;
 pub mod find;
+pub mod index;
 pub mod join;
 pub mod json_rows;
 pub mod objects;

@@ -73,6 +73,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_scan::find::NativeSearch;
     #[pymodule_export]
+    use strandline_python_scan::index::NativeIndex;
+    #[pymodule_export]
     use strandline_python_scan::join::_join_types;
     #[pymodule_export]
     use strandline_python_scan::json_rows::_json_rows;

@@ -1,12 +1,6 @@
-//! Finds the last record of each key.
-//!
-//! In a partition the last record counts. If a key is in several partitions, the newest timestamp among their last records
-//! decides, and then the greater partition. A tombstone removes its key, and records without a key are left out.
-//! `python/strandline/scan/_last_rows.py` applies the same rule to the decoded rows of a pipeline.
+//! Finds the last record of each key in a scan, by the rule in `index/keys.rs`. Records without a key are skipped.
 
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type, TimestampMillisecondType};
@@ -14,13 +8,12 @@ use arrow_array::{Array, RecordBatch};
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::ScanError;
+use super::index::keys::{Keys, Record};
+use super::index::{NO_TIMESTAMP, check_capacity};
 use super::reader::ScanReader;
 use super::scan::Scan;
 use super::schema::{Column, Shape};
 use super::selection::Selection;
-
-/// The timestamp of a record that has none.
-const NO_TIMESTAMP: Timestamp = -1;
 
 /// The search for the last records of a scan. Its memory grows with the keys, not with the records.
 pub struct LastRecords {
@@ -30,106 +23,6 @@ pub struct LastRecords {
     before: Option<Timestamp>,
     has_later: bool,
     keys: Keys,
-}
-
-/// The last record of a key in one partition.
-#[derive(Clone, Copy)]
-struct Record {
-    partition: i32,
-    offset: Offset,
-    timestamp: Timestamp,
-    is_tombstone: bool,
-}
-
-struct Entry {
-    /// The place of the key in [`Keys::bytes`].
-    key: Range<usize>,
-    record: Record,
-    /// The previous entry whose key has the same hash. It is nearly always the same key in another partition.
-    previous: Option<usize>,
-}
-
-/// A table of keys that needs no allocation for each.
-#[derive(Default)]
-struct Keys {
-    hasher: RandomState,
-    /// The newest entry for each hash.
-    newest: HashMap<u64, usize, BuildHasherDefault<Unchanged>>,
-    entries: Vec<Entry>,
-    bytes: Vec<u8>,
-}
-
-/// The hasher for numbers that are hashes already.
-#[derive(Default)]
-struct Unchanged(u64);
-
-impl Hasher for Unchanged {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |hash, byte| hash.rotate_left(8) ^ u64::from(*byte));
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-}
-
-impl Keys {
-    /// Adds the next record. The partitions must follow one another, each in the order of its offsets.
-    fn add(&mut self, key: &[u8], record: Record) {
-        let new = self.entries.len();
-        let newest = self.newest.entry(self.hasher.hash_one(key)).or_insert(new);
-        let previous = Some(*newest).filter(|at| *at != new);
-        let mut next = previous;
-        while let Some(at) = next.filter(|at| self.entries[*at].record.partition == record.partition) {
-            let entry = &mut self.entries[at];
-            if self.bytes[entry.key.clone()] == *key {
-                entry.record = record;
-                return;
-            }
-            next = entry.previous;
-        }
-        *newest = new;
-        let start = self.bytes.len();
-        self.bytes.extend_from_slice(key);
-        self.entries.push(Entry { key: start..self.bytes.len(), record, previous });
-    }
-
-    /// Returns the offsets of the records that count, by partition.
-    fn offsets(&self) -> BTreeMap<i32, Vec<Offset>> {
-        let key = |at: usize| &self.bytes[self.entries[at].key.clone()];
-        // Whether an entry was compared with the others of its hash, and whether it has lost against one of them.
-        let mut is_compared = vec![false; self.entries.len()];
-        let mut is_replaced = vec![false; self.entries.len()];
-        let mut rivals = Vec::new();
-        for (newest, entry) in self.entries.iter().enumerate().rev() {
-            if entry.previous.is_none() || is_compared[newest] {
-                continue;
-            }
-            rivals.clear();
-            rivals.extend(std::iter::successors(Some(newest), |at| self.entries[*at].previous));
-            rivals.sort_unstable_by_key(|at| {
-                let record = self.entries[*at].record;
-                (key(*at), record.timestamp, record.partition)
-            });
-            for pair in rivals.windows(2) {
-                is_replaced[pair[0]] = key(pair[0]) == key(pair[1]);
-            }
-            for at in &rivals {
-                is_compared[*at] = true;
-            }
-        }
-        let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
-        for (Entry { record, .. }, is_replaced) in self.entries.iter().zip(is_replaced) {
-            if !is_replaced && !record.is_tombstone {
-                offsets.entry(record.partition).or_default().push(record.offset);
-            }
-        }
-        offsets
-    }
 }
 
 impl LastRecords {
@@ -149,6 +42,7 @@ impl LastRecords {
     /// The errors of [`ScanReader::next_batch`].
     pub fn advance(&mut self) -> Result<bool, ScanError> {
         let Some(batch) = self.reader.next_batch()? else { return Ok(false) };
+        check_capacity(self.keys.head_count() + batch.num_rows())?;
         self.add(&batch);
         Ok(true)
     }
@@ -182,6 +76,10 @@ impl LastRecords {
 
     /// Returns the scan of the records that were found.
     pub fn scan(&self) -> Scan {
-        self.scan.with_selection(Selection::new(self.keys.offsets()), self.before)
+        let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
+        for record in self.keys.current_records() {
+            offsets.entry(record.partition).or_default().push(record.offset);
+        }
+        self.scan.with_selection(Selection::new(offsets), self.before)
     }
 }

@@ -14,6 +14,7 @@
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`Selection`]), such as the last record of each key ([`LastRecords`]) |
+//! | [`index`] | the index from keys and groups to rows, for `latest`, views and pipelines |
 //! | [`find`] | searching topics for a text |
 //! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
 //! | [`store`] | topics in an object store as sources |
@@ -46,6 +47,7 @@ pub mod find;
 pub mod follow;
 pub mod formats;
 mod headers;
+pub mod index;
 mod infer;
 mod json_keys;
 mod last_records;

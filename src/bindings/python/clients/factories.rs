@@ -257,25 +257,72 @@ macro_rules! creates_clients {
                 strandline_python_names::pipeline::Pipeline.get(slf.py())?.call((slf, name, query), options)
             }
 
-            /// Create a view: the result of an SQL query, kept up to date in a topic. It sends no request yet.
+            /// Create a materialized view, which keeps a query's result current in a topic.
+            ///
+            /// No request is sent until the view runs.
             ///
             /// Parameters
             /// ----------
             /// name : str
-            ///     The topic of the result, which `sql` reads as `views.NAME`.
+            ///     The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
             /// query : str
-            ///     Any query that `sql` takes.
-            /// key, by, every, start, parse_dates, value_format, **tables
-            ///     See `View`. `key` names the columns that identify a row of the result.
+            ///     Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
+            /// key : str or list of str, optional
+            ///     The result columns that identify a row. Required unless the result has at most one row.
+            /// by : str or list of str, optional
+            ///     Key columns that split the query into independent groups, so that a refresh recomputes only the changed
+            ///     groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
+            /// every : float, str or timedelta, optional
+            ///     Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
+            /// start : position, optional
+            ///     Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+            /// params : list or dict, optional
+            ///     Values for the query's `?` or `$name` placeholders.
+            /// partitions : int or list of int, optional
+            ///     The partitions to read from each input topic. Defaults to all.
+            /// columns : list of str or dict, optional
+            ///     The columns to read from each input topic, or a mapping from new names to columns.
+            /// key_format : str, default "auto"
+            ///     How to decode the keys of the input topics.
+            /// schema : pyarrow.Schema, dict or type, optional
+            ///     The fields and types of the input values. By default they are inferred or read from the schema registry.
+            /// parse_dates : bool or list of str, default False
+            ///     Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
+            /// errors : {"raise", "null", "column"}, default "raise"
+            ///     How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
+            ///     the reason in an extra column.
+            /// value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
+            ///     The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+            /// **tables : Scan, Topic or DataFrame
+            ///     Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
+            ///     its topic past its end. A table may be named after a read option, as in ``errors=frame``.
             ///
             /// Returns
             /// -------
             /// View
-            ///     It has `run`, `start` and `status`.
+            ///     Call `run` or `start` to maintain the result.
+            ///
+            /// Raises
+            /// ------
+            /// TypeError
+            ///     If a keyword is neither an option nor a table.
+            /// ValueError
+            ///     If the name or an option is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+            /// ...     _ = producer.send_table("orders", [{"amount": 30}, {"amount": 12}])
+            /// ...     view = cluster.view("revenue", "SELECT sum(amount) FROM orders")
+            /// ...     _ = view.run(until="latest")
+            /// ...     cluster.sql("FROM views.revenue").fetchall()
+            /// [(42,)]
             #[pyo3(
                 signature = (name, query, **options),
-                text_signature = "($self, name, query, *, key=None, by=None, every=None, start=None, parse_dates=False, \
-                                  value_format='json', **tables)"
+                text_signature = "($self, name, query, *, key=None, by=None, every=None, start=None, params=None, \
+                                  partitions=None, columns=None, key_format='auto', schema=None, parse_dates=False, \
+                                  errors='raise', value_format='json', **tables)"
             )]
             fn view<'py>(
                 slf: &Bound<'py, Self>,
