@@ -53,6 +53,7 @@ pub mod rewritten;
 pub mod sasl;
 pub mod session;
 mod store;
+mod store_cache;
 pub mod tls;
 pub mod token;
 mod trust;

@@ -9,6 +9,7 @@ use rustls::sign::CertifiedKey;
 use tokio_rustls::rustls;
 
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, number, value, whole};
+use super::store_cache::StoreCache;
 use super::{Secret, SetupError, encrypted_key, files, identity, jks, pem};
 
 /// The content of a store, in its order.
@@ -17,6 +18,17 @@ struct Content {
     certificates: Vec<CertificateDer<'static>>,
     keys: Vec<PrivateKeyDer<'static>>,
 }
+
+impl Clone for Content {
+    fn clone(&self) -> Content {
+        Content {
+            certificates: self.certificates.clone(),
+            keys: self.keys.iter().map(PrivateKeyDer::clone_key).collect(),
+        }
+    }
+}
+
+static DECRYPTED: StoreCache<Content> = StoreCache::new();
 
 /// The source of certificates or keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,13 +117,17 @@ fn read(
 ) -> Result<Content, SetupError> {
     let bytes = source.read()?;
     let passwords = (passwords.0.map(Secret::reveal), passwords.1.map(Secret::reveal));
-    let content = if let Some(text) = pem::text(&bytes) {
-        from_pem(&text, passwords, purpose)
-    } else if bytes.starts_with(&jks::MAGIC) {
-        from_jks(&bytes, passwords, purpose)
-    } else {
-        from_der(&bytes, passwords, purpose)
+    let text = pem::text(&bytes);
+    let decode = || match &text {
+        Some(text) => from_pem(text, passwords, purpose),
+        None if bytes.starts_with(&jks::MAGIC) => from_jks(&bytes, passwords, purpose),
+        None => from_der(&bytes, passwords, purpose),
     };
+    let is_plain_pem = text.is_some() && passwords == (None, None);
+    let purpose_tag = [purpose as u8];
+    let inputs =
+        [Some(&bytes[..]), passwords.0.map(str::as_bytes), passwords.1.map(str::as_bytes), Some(&purpose_tag[..])];
+    let content = if is_plain_pem { decode() } else { DECRYPTED.get(&inputs, decode) };
     content.map_err(|problem| source.fail(problem))
 }
 
