@@ -297,29 +297,31 @@ impl Publisher {
             let (_, count) = gone.entry(open.topic_id()).or_insert_with(|| (open.id().topic.clone(), 0));
             *count = (*count).max(usize::try_from(open.id().partition + 1).unwrap_or(0));
         }
-        for (id, (name, partitions)) in gone {
-            self.topic_removed(&name, id, partitions).await;
+        if !gone.is_empty() {
+            self.remove_topics(gone).await;
         }
     }
 
-    /// Cleans up after a deleted topic on this broker: removes its committed offsets, its open partitions and its
-    /// files.
-    async fn topic_removed(&self, name: &str, id: Uuid, partitions: usize) {
-        self.coordinators.topic_deleted(name);
-        let indexes = 0..i32::try_from(partitions).unwrap_or(i32::MAX);
-        let specs = indexes.map(|index| self.partitions.spec_of_removed(name, id, index)).collect();
-        let (replicas, topic) = (self.partitions.replicas.clone(), name.to_owned());
+    /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only once.
+    async fn remove_topics(&self, topics: Known) {
+        let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
+        self.coordinators.topics_deleted(&names);
+        let mut specs = Vec::new();
+        for (id, (name, partitions)) in &topics {
+            let indexes = 0..i32::try_from(*partitions).unwrap_or(i32::MAX);
+            specs.extend(indexes.map(|index| self.partitions.spec_of_removed(name, *id, index)));
+        }
+        let replicas = self.partitions.replicas.clone();
         let remote_segments = self.partitions.remote_segments.clone();
         let removing = self.node.shutdown.blocking(move || {
             if let Some(remote_segments) = remote_segments {
-                remote_segments.topic_deleted(&topic, id);
+                remote_segments.topics_deleted(topics.into_iter().map(|(id, (name, _))| (name, id)).collect());
             }
             replicas.remove(specs)
         });
-        let removed = removing.await;
-        if let Some(Err(error)) = removed {
-            // The topic is deleted all the same. The next start moves its folders aside.
-            tracing::error!(topic = name, %error, "could not delete the files of a deleted topic");
+        if let Some(Err(error)) = removing.await {
+            // The topics are deleted regardless. The next startup cleans up their directories.
+            tracing::error!(%error, "could not delete the files of a deleted topic");
         }
     }
 

@@ -237,38 +237,48 @@ impl ReplicaManager {
     }
 
     /// Removes partitions, and deletes their folders after `file.delete.delay.ms`. Existing readers of a partition can
-    /// finish.
+    /// finish. A failure does not stop the removal of the other partitions; the first error is returned.
     pub fn remove(&self, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
         let mut removed = BTreeSet::new();
+        let mut result = Ok(());
         for spec in specs {
-            let id = spec.id.clone();
-            let _claim = self.openings.claim(&id);
-            self.fetchers.leave(&id);
-            // A new topic with this name keeps its records.
-            let is_removed = match self.get(&id.topic, id.partition) {
-                Some(open) => open.topic_id() == spec.topic_id,
-                None if !self.closed.lock().contains(&id) => false,
-                None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
-            };
-            if !is_removed {
-                continue;
-            }
-            let partition = self.open_claimed(&spec, None)?;
-            partition.retire();
-            let (deleted, delay) = partition
-                .with_log(|log| self.dir.delete_log(log).map(|deleted| (deleted, log.config().file_delete_delay_ms)))?;
-            self.trash.put(deleted, self.clock.now().saturating_add(delay));
-            removed.insert(id.clone());
-            let mut open = self.open.write();
-            if let Some(partitions) = open.get_mut(&id.topic) {
-                partitions.remove(&id.partition);
-                if partitions.is_empty() {
-                    open.remove(&id.topic);
-                }
+            match self.remove_partition(&spec) {
+                Ok(true) => _ = removed.insert(spec.id),
+                Ok(false) => {}
+                Err(error) => result = result.and(Err(error)),
             }
         }
         self.empty_trash_if_full();
-        self.forget(&removed)
+        result.and(self.forget(&removed))
+    }
+
+    /// Moves a partition to the trash, and returns whether this broker had it.
+    fn remove_partition(&self, spec: &PartitionSpec) -> Result<bool, StorageError> {
+        let id = spec.id.clone();
+        let _claim = self.openings.claim(&id);
+        self.fetchers.leave(&id);
+        // A new topic with this name keeps its records.
+        let is_removed = match self.get(&id.topic, id.partition) {
+            Some(open) => open.topic_id() == spec.topic_id,
+            None if !self.closed.lock().contains(&id) => false,
+            None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
+        };
+        if !is_removed {
+            return Ok(false);
+        }
+        let partition = self.open_claimed(spec, None)?;
+        partition.retire();
+        let (deleted, delay) = partition
+            .with_log(|log| self.dir.delete_log(log).map(|deleted| (deleted, log.config().file_delete_delay_ms)))?;
+        self.trash.put(deleted, self.clock.now().saturating_add(delay));
+        let mut open = self.open.write();
+        if let Some(partitions) = open.get_mut(&id.topic) {
+            partitions.remove(&id.partition);
+            if partitions.is_empty() {
+                open.remove(&id.topic);
+            }
+        }
+        Ok(true)
     }
 
     /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would count as synced, or as

@@ -1,6 +1,7 @@
 """Tests of the admin client."""
 
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -163,3 +164,23 @@ def test_a_topic_shows_its_size_and_replicas(cluster: sl.Cluster, new_topic: Cal
     topic.delete()
     assert repr(topic) == f"Topic '{topic.name}': not there"
     assert repr(sl.connect("127.0.0.1:1").topic("t")) == "Topic 't': no answer within 2 s"
+
+
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="needs Linux's I/O counters")
+def test_deleting_many_topics_rewrites_the_checkpoints_once(tmp_path: Path) -> None:
+    def bytes_written() -> int:
+        return int(Path("/proc/self/io").read_text().split()[3])
+
+    names = [f"{number:0200}" for number in range(60)]
+    with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
+        cluster.admin().create_topics(dict.fromkeys(names, 1))
+        for name in names:
+            producer.send(name, "hello")
+    with sl.Cluster(tmp_path) as cluster:
+        before = bytes_written()
+        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="missing"):
+            cluster.admin().delete_topics(["missing", *names[1:]])
+        # Rewriting them after each topic would take 370 kB per checkpoint file.
+        assert bytes_written() - before < 200_000
+        assert cluster.admin().list_topics() == names[:1]
+    assert [path.name for path in tmp_path.rglob("0*-0")] == [f"{names[0]}-0"]

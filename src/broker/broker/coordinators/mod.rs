@@ -113,11 +113,11 @@ impl Coordinators {
         self.groups.runtime.metadata_changed(&[]);
     }
 
-    /// Handles the deletion of a topic.
-    pub(super) fn topic_deleted(&self, topic: &str) {
-        self.leaders_changed(topic, &[]);
-        self.groups.runtime.metadata_changed(&[topic]);
-        self.share.runtime.metadata_changed(&[topic]);
+    /// Handles the deletion of topics.
+    pub(super) fn topics_deleted(&self, topics: &[&str]) {
+        topics.iter().for_each(|topic| self.leaders_changed(topic, &[]));
+        self.groups.runtime.metadata_changed(topics);
+        self.share.runtime.metadata_changed(topics);
     }
 }
 

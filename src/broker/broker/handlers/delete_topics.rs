@@ -10,9 +10,6 @@
 //!   the files                   stay in a folder named `-delete` until file.delete.delay.ms has passed
 //!   a bucket                    the response waits until the store has that name, because readers without a broker go by it
 
-use std::sync::Arc;
-
-use strandline_common::ids::Uuid;
 use strandline_log::fs::Remote;
 use strandline_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -20,8 +17,7 @@ use strandline_protocol::messages::delete_topics::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{Context, OnController, Outcome};
-use crate::access::client_quotas::MutationQuota;
-use crate::metadata::{ClusterMetadata, NotController};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
@@ -32,15 +28,18 @@ pub(super) async fn handle(
     let requested: Vec<DeleteTopicState> =
         if context.version >= 6 { request.topics } else { request.topic_names.into_iter().map(by_name).collect() };
     let quota = context.mutation_quota(5);
-    let mut responses = Vec::with_capacity(requested.len());
-    for topic in requested {
-        let (name, id, code) = delete(metadata, context, &topic, quota.clone()).await?;
-        responses.push(DeletableTopicResult {
-            name,
-            topic_id: id,
-            error_code: code,
-            error_message: (code != ErrorCode::NONE).then(|| Str::from(code.message())),
-        });
+    let mut responses: Vec<_> = requested.iter().map(|topic| resolve(metadata, context, topic)).collect();
+    let found: Vec<_> = responses.iter_mut().filter(|response| response.error_code == ErrorCode::NONE).collect();
+    let ids = found.iter().map(|response| response.topic_id).collect();
+    let codes = metadata.delete_topics(ids, quota.clone()).await?;
+    let codes = codes.unwrap_or_else(|refusal| vec![refusal.code; found.len()]);
+    for (response, code) in found.into_iter().zip(codes) {
+        response.error_code = code;
+    }
+    for (response, topic) in responses.iter_mut().zip(&requested) {
+        if response.error_code != ErrorCode::NONE {
+            *response = failure(topic, response.error_code);
+        }
     }
     if let Some(bucket) = &metadata.node.bucket {
         metadata.published().await;
@@ -51,30 +50,28 @@ pub(super) async fn handle(
     Ok(Outcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }
 
-async fn delete(
-    metadata: &ClusterMetadata,
-    context: &Context,
-    requested: &DeleteTopicState,
-    quota: Arc<MutationQuota>,
-) -> Result<(Option<Str>, Uuid, ErrorCode), NotController> {
-    let fail = |code| Ok((requested.name.clone(), requested.topic_id, code));
+/// Looks up a topic, and returns the result that it gets unless the deletion itself fails.
+fn resolve(metadata: &ClusterMetadata, context: &Context, requested: &DeleteTopicState) -> DeletableTopicResult {
     if !metadata.deletes_topics() {
-        let old = context.version < 3;
-        return fail(if old { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED });
+        let code = if context.version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
+        return failure(requested, code);
     }
-    let found = metadata.read(|image| {
+    metadata.read(|image| {
         let topic = match &requested.name {
             Some(name) => image.topic(name),
             None => image.topic_by_id(requested.topic_id),
         };
-        topic.map(|topic| (topic.name.clone(), topic.id))
-    });
-    match found {
-        None if requested.name.is_some() => fail(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        None => fail(ErrorCode::UNKNOWN_TOPIC_ID),
-        Some((name, id)) => match metadata.delete_topic(&name, quota).await? {
-            Ok(()) => Ok((Some(Str::from(name)), id, ErrorCode::NONE)),
-            Err(refusal) => fail(refusal.code),
-        },
-    }
+        let Some(topic) = topic else { return failure(requested, ErrorCode::UNKNOWN_TOPIC_ID) };
+        let name = Some(Str::from(topic.name.clone()));
+        DeletableTopicResult { name, topic_id: topic.id, error_code: ErrorCode::NONE, error_message: None }
+    })
+}
+
+fn failure(requested: &DeleteTopicState, code: ErrorCode) -> DeletableTopicResult {
+    let error_code = match code {
+        ErrorCode::UNKNOWN_TOPIC_ID if requested.name.is_some() => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        code => code,
+    };
+    let error_message = Some(Str::from(error_code.message()));
+    DeletableTopicResult { name: requested.name.clone(), topic_id: requested.topic_id, error_code, error_message }
 }

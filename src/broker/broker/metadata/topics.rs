@@ -3,6 +3,7 @@
 //! Each of these is a change that the controller writes to disk, and in a cluster to a majority of the voters.
 //! `publisher` applies the result on this broker.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,15 +77,27 @@ impl ClusterMetadata {
         self.change_for_client(decide, validate_only).await
     }
 
-    /// Deletes a topic. Each broker with a replica removes the partitions and files when it carries out the change.
-    pub(crate) async fn delete_topic(&self, name: &str, quota: Arc<MutationQuota>) -> ForClient<()> {
-        let target = name.to_owned();
-        let decide = move |image: &Image| match image.topic(&target) {
-            Some(topic) => {
-                quota.take(topic.partitions.len())?;
-                Ok(((), plan::delete_topic(topic)))
-            }
-            None => Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{target}'"))),
+    /// Deletes topics in a single metadata write, and returns an error code for each, in order. Every broker removes its
+    /// partitions and files when it applies the change.
+    pub(crate) async fn delete_topics(&self, ids: Vec<Uuid>, quota: Arc<MutationQuota>) -> ForClient<Vec<ErrorCode>> {
+        if ids.is_empty() {
+            return Ok(Ok(Vec::new()));
+        }
+        let decide = move |image: &Image| {
+            let mut records = Vec::new();
+            let mut deleted = HashSet::new();
+            let codes = ids.into_iter().map(|id| {
+                let Some(topic) = image.topic_by_id(id).filter(|_| !deleted.contains(&id)) else {
+                    return ErrorCode::UNKNOWN_TOPIC_ID;
+                };
+                if let Err(refusal) = quota.take(topic.partitions.len()) {
+                    return refusal.code;
+                }
+                deleted.insert(id);
+                records.extend(plan::delete_topic(topic));
+                ErrorCode::NONE
+            });
+            Ok((codes.collect(), records))
         };
         self.change_for_client(decide, false).await
     }

@@ -49,19 +49,23 @@ impl DeletedTopics {
 }
 
 impl RemoteSegments {
-    /// Notes that a topic was deleted. Blocks on the disk.
-    pub(crate) fn topic_deleted(&self, topic: &str, topic_id: Uuid) {
-        let cluster_id = self.node.cluster_id.to_string();
-        let name = PartitionName { cluster_id, topic: topic.to_owned(), topic_id, partition: 0 };
-        self.deleted.change(|folders| _ = folders.insert(name.topic_folder()));
-        self.managers.lock().retain(|(id, _), _| *id != topic_id);
-        self.states.remove(topic_id);
-        self.starts.lock().remove(topic_id);
+    /// Notes that topics were deleted. Blocks on the disk.
+    pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
+        let folder = |(topic, topic_id): (String, Uuid)| {
+            PartitionName { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }.topic_folder()
+        };
+        self.deleted.change(|folders| folders.extend(topics.iter().cloned().map(folder)));
+        for (_, topic_id) in topics {
+            self.managers.lock().retain(|(id, _), _| *id != topic_id);
+            self.states.remove(topic_id);
+            self.starts.lock().remove(topic_id);
+        }
     }
 
     /// Deletes the objects of deleted topics.
     pub(super) async fn delete_topics(&self) {
         let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
+        let mut emptied = BTreeSet::new();
         for folder in folders {
             // Another store lacks the folder too.
             let deleted = match self.checkpoint.confirm().await {
@@ -73,12 +77,15 @@ impl RemoteSegments {
             }
             match deleted {
                 // An upload may have ended in between, so the folder is looked at once more.
-                Ok(0) => self.deleted.change(|folders| _ = folders.remove(&folder)),
+                Ok(0) => _ = emptied.insert(folder),
                 Ok(objects) => tracing::info!(folder, objects, "deleted the remote segments of a deleted topic"),
                 Err(error) => {
                     tracing::warn!(folder, %error, "could not delete the remote segments of a deleted topic yet");
                 }
             }
+        }
+        if !emptied.is_empty() {
+            self.deleted.change(|folders| folders.retain(|folder| !emptied.contains(folder)));
         }
     }
 }
