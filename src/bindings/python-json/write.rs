@@ -1,10 +1,10 @@
 //! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/reduction.py` reduces other types to those that are known here.
 
-use pyo3::exceptions::{PyRecursionError, PyValueError};
+use pyo3::exceptions::{PyRecursionError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
-use pyo3::{PyTypeInfo, intern};
+use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
+use pyo3::{ffi, intern};
 use strandline_json::write::{self, Options, Style};
 use strandline_json::{MAX_DEPTH, time};
 use strandline_python_names as names;
@@ -38,18 +38,6 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
         texts.append((writer.out != b"null").then(|| PyString::from_bytes(cells.py(), &writer.out)).transpose()?)?;
     }
     Ok(texts)
-}
-
-/// Returns the value if it has exactly this type. Unlike `cast_exact`, it makes no error otherwise.
-#[inline(always)]
-fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
-    value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
-}
-
-/// Returns the text of a `str` that is valid Unicode.
-#[inline(always)]
-fn exact_text<'a>(value: &'a Bound<'_, PyAny>) -> Option<&'a str> {
-    exact::<PyString>(value)?.to_str().ok()
 }
 
 /// Appends a text in quotes. Most names and many values are so short that a loop and a call to copy them cost the most.
@@ -92,34 +80,119 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
     true
 }
 
+/// Returns borrowed pointers to the next key and value of a dict, and advances `position`, which starts at 0.
+#[inline(always)]
+#[allow(unsafe_code)]
+fn next_entry(dict: &Bound<'_, PyDict>, position: &mut ffi::Py_ssize_t) -> Option<[*mut ffi::PyObject; 2]> {
+    let [mut key, mut value] = [std::ptr::null_mut(); 2];
+    // SAFETY: the dict is alive, this thread holds the GIL, and `PyDict_Next` checks the bounds of the position.
+    let found = unsafe { ffi::PyDict_Next(dict.as_ptr(), position, &mut key, &mut value) };
+    (found != 0).then_some([key, value])
+}
+
 struct Writer {
     out: Vec<u8>,
     options: Options,
 }
 
+#[allow(unsafe_code)]
 impl Writer {
     /// Appends a value that is within `depth` others.
     #[inline(always)]
     fn value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
-        let out = &mut self.out;
-        if let Some(text) = exact_text(value) {
-            write_text(text, out);
-        } else if value.is_exact_instance_of::<PyInt>()
-            && let Ok(number) = value.extract()
-        {
-            write::long(number, out);
-        } else if let Some(number) = exact::<PyFloat>(value) {
-            write::double(number.value(), self.options, out);
-        } else if value.is_none() {
-            out.extend_from_slice(b"null");
-        } else if let Some(flag) = exact::<PyBool>(value) {
-            match flag.is_true() {
-                true => out.extend_from_slice(b"true"),
-                false => out.extend_from_slice(b"false"),
+        // SAFETY: `value` keeps the object alive, and proves that this thread holds the GIL.
+        if unsafe { self.scalar(value.as_ptr()) } { Ok(()) } else { self.compound(value, depth) }
+    }
+
+    /// Appends an exact `str` that is valid Unicode, or returns false.
+    ///
+    /// # Safety
+    /// As for [`Writer::scalar`].
+    #[inline(always)]
+    unsafe fn text(&mut self, object: *mut ffi::PyObject) -> bool {
+        // SAFETY: the object is alive, and owns the `len` bytes of UTF-8 that Python returns for it.
+        unsafe {
+            if ffi::PyUnicode_CheckExact(object) == 0 {
+                return false;
             }
-        } else {
-            return self.compound(value, depth);
+            let mut len = 0;
+            let data = ffi::PyUnicode_AsUTF8AndSize(object, &mut len);
+            if data.is_null() {
+                ffi::PyErr_Clear();
+                return false;
+            }
+            let bytes = std::slice::from_raw_parts(data.cast::<u8>(), len as usize);
+            write_text(std::str::from_utf8_unchecked(bytes), &mut self.out);
         }
+        true
+    }
+
+    /// Appends a scalar of an exact built-in type, or returns false. No Python code has run if it returns true.
+    ///
+    /// # Safety
+    /// The object must be alive, and this thread must hold the GIL.
+    #[inline(always)]
+    unsafe fn scalar(&mut self, object: *mut ffi::PyObject) -> bool {
+        // SAFETY: the object is alive, and each conversion follows a check of its exact type.
+        unsafe {
+            if ffi::PyUnicode_CheckExact(object) != 0 {
+                return self.text(object);
+            } else if ffi::PyLong_CheckExact(object) != 0 {
+                let mut overflow = 0;
+                let number = ffi::PyLong_AsLongLongAndOverflow(object, &mut overflow);
+                if overflow != 0 {
+                    return false;
+                }
+                write::long(number, &mut self.out);
+            } else if ffi::PyFloat_CheckExact(object) != 0 {
+                write::double(ffi::PyFloat_AsDouble(object), self.options, &mut self.out);
+            } else if object == ffi::Py_None() {
+                self.out.extend_from_slice(b"null");
+            } else if object == ffi::Py_True() {
+                self.out.extend_from_slice(b"true");
+            } else if object == ffi::Py_False() {
+                self.out.extend_from_slice(b"false");
+            } else {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Appends a dict. Scalars are read through borrowed pointers, because in the stable ABI each reference count update
+    /// is a function call.
+    fn dict(&mut self, dict: &Bound<'_, PyDict>, depth: usize) -> PyResult<()> {
+        let len = dict.len();
+        let changed = || PyRuntimeError::new_err("dictionary changed size while it was being serialized");
+        let mut position = 0;
+        self.out.push(b'{');
+        for _ in 0..len {
+            let mut entry_position = position;
+            let entry_start = self.out.len();
+            let [name, value] = next_entry(dict, &mut position).ok_or_else(changed)?;
+            // SAFETY: the dict keeps both objects alive, because no Python code runs unless one of the calls returns false.
+            let is_written = unsafe {
+                self.text(name) && {
+                    self.out.push(b':');
+                    self.scalar(value)
+                }
+            };
+            if !is_written {
+                self.out.truncate(entry_start);
+                let entry = next_entry(dict, &mut entry_position).ok_or_else(changed)?;
+                // SAFETY: the pointers were just read from the dict again.
+                let [name, value] = entry.map(|object| unsafe { Bound::from_borrowed_ptr(dict.py(), object) });
+                self.value(&name, depth + 1)?;
+                write::end_name(entry_start, &mut self.out);
+                self.value(&value, depth + 1)?;
+                if dict.len() != len {
+                    return Err(changed());
+                }
+            }
+            self.out.push(b',');
+        }
+        self.out.pop_if(|last| *last == b',');
+        self.out.push(b'}');
         Ok(())
     }
 
@@ -133,28 +206,13 @@ impl Writer {
                 "an object contains itself, or is more than {MAX_DEPTH} deep"
             )));
         } else if value.is_exact_instance_of::<PyDict>() {
-            self.parts(*b"{}", value.cast_exact::<PyDict>()?.iter(), |writer, (name, part)| {
-                match exact_text(&name) {
-                    Some(name) => {
-                        write_text(name, &mut writer.out);
-                        writer.out.push(b':');
-                    }
-                    None => writer.other_name(&name, depth + 1)?,
-                }
-                writer.value(&part, depth + 1)
-            })?;
+            self.dict(value.cast_exact::<PyDict>()?, depth)?;
         } else if value.is_exact_instance_of::<PyList>() {
             self.parts(*b"[]", value.cast_exact::<PyList>()?.iter(), |writer, item| writer.value(&item, depth + 1))?;
         } else {
             self.other(value, depth)?;
         }
         Ok(())
-    }
-
-    #[cold]
-    fn other_name(&mut self, name: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
-        let start = self.out.len();
-        self.value(name, depth).map(|()| write::end_name(start, &mut self.out))
     }
 
     /// Appends parts between brackets, with commas.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pyo3::exceptions::{PyTypeError, PyUserWarning, PyValueError};
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
 };
@@ -102,6 +103,10 @@ pub fn bytes<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u
 
 #[inline]
 fn borrowed_bytes<'a>(value: &'a Bound<'_, PyAny>) -> PyResult<Option<&'a [u8]>> {
+    // Dicts are common, and a failed cast is expensive.
+    if value.is_exact_instance_of::<PyDict>() {
+        return Ok(None);
+    }
     if let Ok(bytes) = value.cast::<PyBytes>() {
         return Ok(Some(bytes.as_bytes()));
     }
@@ -126,7 +131,14 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Ve
             if number.is_instance_of::<PyInt>() { 'q' } else { 'd' }
         )));
     }
-    let view = PyMemoryView::from(value).map_err(|_| refused())?;
+    let Ok(view) = PyMemoryView::from(value) else {
+        static UUID: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+        // The canonical text form, as Kafka's `UUIDSerializer` writes it.
+        return match value.is_instance(UUID.import(value.py(), "uuid", "UUID")?)? {
+            true => Ok(value.str()?.to_str()?.as_bytes().to_vec()),
+            false => Err(refused()),
+        };
+    };
     // The names of the fields of a struct are between colons.
     if view.getattr("format")?.extract::<String>()?.split(':').step_by(2).any(|types| types.contains('O')) {
         return Err(PyTypeError::new_err(format!(
