@@ -34,6 +34,11 @@ class KafkaError(StrandlineError):
     """The Kafka error name."""
     retriable: bool = False
     """Whether retrying the call may succeed."""
+    collateral: bool = False
+    """Whether a record failed only because another record in its batch or transaction was rejected.
+
+    The exception's class and message then describe that other record's error.
+    """
 
 
 # Python's exceptions for the same errors.

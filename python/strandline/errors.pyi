@@ -12,6 +12,7 @@ class KafkaError(StrandlineError):
     code: int
     name: str
     retriable: bool
+    collateral: bool
 
 class UnknownServerError(KafkaError): ...
 class OffsetOutOfRangeError(KafkaError): ...

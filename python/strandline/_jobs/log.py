@@ -230,8 +230,8 @@ class StateLog(Generic[StateT]):
         self._begin()
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
-            # The other rows of a batch or a transaction fail with the one that was refused, and their errors say so.
-            row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
+            causes = ((row, error) for row, error in sent.failed if not error.collateral)
+            row, error = next(causes, sent.failed[0])
             if error.retriable or isinstance(error, OF_PRODUCER):
                 raise error
             raise RefusedRow(row) from error

@@ -152,7 +152,8 @@ impl AsyncDelivery {
     /// Runs the callbacks in the event loop's thread.
     fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
         let (py, this) = (slf.py(), slf.get());
-        if this.known()?.is_none() {
+        // Reading the result here would mark an error as observed, even if the wait was cancelled.
+        if !this.sent.get()?.get().is_some_and(Sent::is_done) {
             // It joined while its batch was being split, and its part is not done yet.
             join(slf.clone().unbind());
             return Ok(());

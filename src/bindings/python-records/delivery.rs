@@ -214,7 +214,7 @@ impl Delivery {
 /// Returns the partition and the result of a record, for the repr.
 pub fn shown(sent: &Sent) -> String {
     let (topic, partition) = (sent.topic(), sent.partition());
-    let state = match sent.result() {
+    let state = match sent.peek() {
         None => "waiting".to_owned(),
         Some(Ok(delivered)) => match delivered.offset {
             Some(offset) => format!("offset={offset}"),

@@ -14,6 +14,7 @@ mod producer_state;
 pub mod queue;
 mod retention;
 mod send_table;
+mod slow_close;
 pub mod transaction;
 
 use pyo3::prelude::*;

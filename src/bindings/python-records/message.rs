@@ -87,7 +87,7 @@ impl Body {
     fn add(&mut self, piece: Option<&[u8]>) -> PyResult<Span> {
         let Some(piece) = piece else { return Ok(Span { start: 0, len: NULL }) };
         let start = u32::try_from(self.0.len()).ok().filter(|start| piece.len() < (NULL - start) as usize);
-        let start = start.ok_or_else(|| errors::invalid("a message has at most 4 GiB"))?;
+        let start = start.ok_or_else(|| errors::invalid("a message cannot exceed 4 GiB"))?;
         self.0.extend_from_slice(piece);
         Ok(Span { start, len: piece.len() as u32 })
     }

@@ -281,11 +281,11 @@ faces! {
         /// ----------
         /// topic : str or Topic
         ///     Topic to write to.
-        /// value : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+        ///     Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
         ///     objects are serialized according to `value_format`. `None` sends a tombstone.
-        /// key : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+        ///     Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
         ///     objects are serialized according to `key_format`.
         /// partition : int, optional
         ///     Partition to write to. By default, the key's hash determines the partition, and records without
@@ -580,11 +580,11 @@ faces! {
         /// ----------
         /// topic : str or Topic
         ///     Topic to write to.
-        /// value : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        /// value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+        ///     Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
         ///     objects are serialized according to `value_format`. `None` sends a tombstone.
-        /// key : bytes, str, dict, list, dataclass or pydantic model, optional
-        ///     Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        /// key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+        ///     Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
         ///     objects are serialized according to `key_format`.
         /// partition : int, optional
         ///     Partition to write to. By default, the key's hash determines the partition, and records without

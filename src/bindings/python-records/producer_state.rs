@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pyo3::prelude::*;
+use strandline_client::producer::failures::{FailedRecords, OBSERVATION_WINDOW};
 use strandline_client::producer::{Producer as Sender, RecordQueue};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
@@ -13,6 +14,7 @@ use strandline_python_runtime::{Close, Closing, log};
 use strandline_python_source::{self as source, Source};
 
 use crate::retention::Retention;
+use crate::slow_close::SlowClose;
 
 /// Extra time for closing after the delivery timeout, because the last response may arrive just then.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
@@ -72,16 +74,37 @@ impl Inner {
     pub(crate) async fn end(&self, within: Duration) {
         self.closed.store(true, Ordering::Release);
         // A second call waits for the first. If its own time is over before, it gives the records up.
-        let began = Instant::now();
+        let mut close = SlowClose::new("producer", within);
         let _turn = tokio::time::timeout(within, self.closing.lock()).await;
-        self.line.close(within.saturating_sub(began.elapsed())).await;
+        let closing = self.line.close(close.remaining());
+        close.wait(closing, || self.describe_pending()).await;
+        if !self.sender().failures().is_empty() {
+            FinalReport::schedule(self.line.clone());
+        }
     }
 
-    /// Logs the records that were not written, except those whose deliveries were checked already. It raises nothing,
-    /// because programs may still check deliveries after `flush` and after `with` blocks.
+    fn describe_pending(&self) -> String {
+        const TOPICS_SHOWN: usize = 5;
+        let pending = self.line.pending_records();
+        let records = match pending.values().sum::<usize>() {
+            0 => return "a response from the cluster".to_owned(),
+            1 => "1 record".to_owned(),
+            count => format!("{count} records"),
+        };
+        let mut topics: Vec<_> = pending.keys().take(TOPICS_SHOWN).map(|topic| format!("{topic:?}")).collect();
+        if pending.len() > TOPICS_SHOWN {
+            topics.push("...".to_owned());
+        }
+        let topics = topics.join(", ");
+        let cause = self.sender().network().trouble().map(|error| format!(" ({error})")).unwrap_or_default();
+        format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
+    }
+
+    /// Logs the unobserved failures. They are not raised, because programs may check deliveries after `flush` or `close`.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
-        let unseen = self.sender().take_unseen(false);
-        unseen.map_or(Ok(()), |unseen| log::now(py, Level::Error, &unseen.to_string()))
+        log::all(py)?;
+        let report = self.sender().failures().take_all();
+        report.iter().try_for_each(|failed| log::now(py, Level::Error, &failed.to_string()))
     }
 }
 
@@ -89,10 +112,43 @@ impl Close for Inner {
     fn close(self: Arc<Self>, within: Duration) -> Closing {
         Box::pin(async move {
             self.end(within).await;
-            // Unless the program ends, it may be about to check the deliveries that it has kept.
-            if let Some(unseen) = self.sender().take_unseen(runtime::running().is_some()) {
-                log::soon(Level::Error, unseen.to_string());
-            }
+            // Unless the program is exiting, it may be about to check the deliveries that it has kept.
+            let report = match runtime::running() {
+                Some(_) => self.sender().failures().take_abandoned(),
+                None => self.sender().failures().take_all(),
+            };
+            log_soon(report);
         })
+    }
+}
+
+/// Logs the remaining failures of a closed producer after the observation window, or at exit if that comes first.
+struct FinalReport(Arc<RecordQueue>);
+
+impl FinalReport {
+    fn schedule(line: Arc<RecordQueue>) {
+        let Some(handle) = runtime::running() else { return };
+        let report = Arc::new(FinalReport(line));
+        let is_registered = runtime::close_at_exit(&report).is_ok();
+        handle.spawn(async move {
+            if is_registered {
+                tokio::time::sleep(OBSERVATION_WINDOW).await;
+            }
+            report.close(Duration::ZERO).await;
+        });
+    }
+}
+
+impl Close for FinalReport {
+    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+        let report = self.0.producer().failures().take_all();
+        log_soon(report);
+        Box::pin(async {})
+    }
+}
+
+fn log_soon(report: Vec<FailedRecords>) {
+    for failed in report {
+        log::soon(Level::Error, failed.to_string());
     }
 }

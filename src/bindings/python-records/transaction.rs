@@ -205,7 +205,7 @@ faces! {
             let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
             let group_offsets = match stream::offsets_to_send(consumer)? {
                 Some(_) if offsets.is_some() => {
-                    return Err(errors::invalid("a stream commits the offsets of its returned rows: leave out offsets"));
+                    return Err(errors::invalid("a stream commits the offsets of its returned rows: omit the offsets argument"));
                 }
                 Some(of_stream) => Either::Left(ready(Ok(of_stream))),
                 None => Either::Right(group_offsets(consumer, offsets)?),

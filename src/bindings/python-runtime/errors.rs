@@ -62,9 +62,17 @@ fn named(class: &names::Name, sentence: String) -> PyErr {
 
 /// Converts an error of the client.
 pub fn client(error: ClientError) -> PyErr {
-    let sentence = error.to_string();
+    client_with_message(&error, error.to_string())
+}
+
+fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
     match error {
-        ClientError::Kafka { code, .. } => coded(code, sentence),
+        ClientError::Collateral(cause) => Python::attach(|py| {
+            let exception = client_with_message(cause, sentence);
+            let marked = exception.value(py).setattr("collateral", true);
+            marked.err().unwrap_or(exception)
+        }),
+        ClientError::Kafka { code, .. } => coded(*code, sentence),
         ClientError::Timeout { .. } => coded(ErrorCode::REQUEST_TIMED_OUT, sentence),
         ClientError::Tls { .. } => named(&names::errors::TlsError, sentence),
         ClientError::Disconnected { .. } => coded(ErrorCode::NETWORK_EXCEPTION, sentence),

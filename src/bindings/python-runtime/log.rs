@@ -6,22 +6,14 @@
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use strandline_network::notices::Notices;
+pub use strandline_network::notices::Severity as Level;
 
 static WAITING: Mutex<Vec<(Level, String)>> = Mutex::new(Vec::new());
-
-/// The levels of `logging` that are used here.
-#[derive(Debug, Clone, Copy)]
-pub enum Level {
-    /// `logging.WARNING`
-    Warning,
-    /// `logging.ERROR`
-    Error,
-}
 
 /// Starts to log the clients' warnings.
 pub fn show() {
     static ONCE: std::sync::Once = std::sync::Once::new();
-    ONCE.call_once(|| Notices::show(|sentence| soon(Level::Warning, sentence)));
+    ONCE.call_once(|| Notices::show(soon));
 }
 
 /// Logs a sentence soon. Any thread may call this, with the GIL or without.

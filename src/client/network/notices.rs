@@ -9,13 +9,22 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
+/// The level of a log line.
+#[derive(Debug, Clone, Copy)]
+pub enum Severity {
+    /// The client is waiting or retrying, or may not behave as intended.
+    Warning,
+    /// Records were lost.
+    Error,
+}
+
 /// Passes every warning of the clients to a function, on the thread that logs it: the function must not block.
 #[derive(Debug)]
-pub struct Notices(pub fn(String));
+pub struct Notices(pub fn(Severity, String));
 
 impl Notices {
     /// Passes the clients' warnings to `show` from now on, unless the process already has a `tracing` subscriber.
-    pub fn show(show: fn(String)) {
+    pub fn show(show: fn(Severity, String)) {
         let _ = tracing::subscriber::set_global_default(Notices(show));
     }
 }
@@ -32,7 +41,8 @@ impl Subscriber for Notices {
     fn event(&self, event: &Event<'_>) {
         let mut sentence = Sentence::default();
         event.record(&mut sentence);
-        (self.0)(sentence.message + &sentence.fields);
+        let severity = if *event.metadata().level() == Level::ERROR { Severity::Error } else { Severity::Warning };
+        (self.0)(severity, sentence.message + &sentence.fields);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -75,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_warnings_are_shown_with_their_fields() {
-        let notices = Notices(|sentence| SHOWN.lock().unwrap().push(sentence));
+        let notices = Notices(|_, sentence| SHOWN.lock().unwrap().push(sentence));
         tracing::subscriber::with_default(notices, || {
             tracing::debug!("a detail");
             tracing::warn!(group = "g", error = %"refused", "no commit");

@@ -169,7 +169,7 @@ pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>
 }
 
 fn runtime() -> std::io::Result<Runtime> {
-    Notices::show(|sentence| eprintln!("strandline: {sentence}"));
+    Notices::show(|_, sentence| eprintln!("strandline: {sentence}"));
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 

@@ -262,12 +262,13 @@ impl Load {
             while !sender.advance(STEP)? {}
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
+            report.mark_observed();
             runtime.block_on(producer.close(CLOSE));
             let sent: u64 = report.written.values().map(|written| written.count).sum();
             let mut output = Output::stdout();
             writeln!(output, "{} sent to {}", counted(sent, "record", "records"), self.topic)?;
             output.flush()?;
-            match report.failed.first() {
+            match report.first_cause() {
                 None => Ok(()),
                 Some((row, error)) => {
                     let (row, failed) = (row + 1, report.failed.len());

@@ -43,8 +43,8 @@ pub(super) struct Produce {
     /// Topic to write to
     #[arg(required_unless_present = "kcat_topic")]
     topic: Option<PathBuf>,
-    /// kcat's way to name the topic
-    #[arg(short = 't', hide = true)]
+    /// Topic to write to, as an alternative to the positional argument
+    #[arg(short = 't', long = "topic", value_name = "TOPIC")]
     kcat_topic: Option<String>,
     /// kcat's option for producing, which has no effect here
     #[arg(short = 'P', hide = true)]
@@ -324,20 +324,12 @@ impl Sending<'_> {
 
     /// Checks the results of the oldest records.
     fn look(&mut self) -> Result<(), Failure> {
-        let mut done: Option<Delivery> = None;
-        while let Some(first) = self.waiting.front() {
-            // If one record of a batch was written, all were.
-            if !done.as_ref().is_some_and(|done| done.same_batch(first)) {
-                match first.result() {
-                    None => break,
-                    Some(Ok(_)) => {}
-                    Some(Err(error)) => {
-                        let at = self.written + 1;
-                        return Err(Failure::Sentence(format!("record {at} was not written: {error}")));
-                    }
-                }
+        while let Some(result) = self.waiting.front().and_then(Delivery::result) {
+            if let Err(error) = result {
+                let at = self.written + 1;
+                return Err(Failure::Sentence(format!("record {at} was not written: {error}")));
             }
-            done = self.waiting.pop_front();
+            self.waiting.pop_front();
             self.written += 1;
         }
         Ok(())

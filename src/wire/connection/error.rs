@@ -117,7 +117,7 @@ pub enum ClientError {
     /// Records that were read are no longer in the log, and `auto.offset.reset` is `none`.
     #[error(
         "{partition} lost records that this consumer has read, {}: its leader was elected from outside the in-sync \
-         replicas. Seek to go on, or set auto.offset.reset",
+         replicas. Seek to resume, or set auto.offset.reset",
         lost(*end, *position)
     )]
     Truncated {
@@ -139,6 +139,9 @@ pub enum ClientError {
     /// The producer, consumer or client was closed.
     #[error("the {0} is closed")]
     Closed(&'static str),
+    /// A record failed only because of another record, whose error this wraps.
+    #[error("another record in the same batch or transaction was rejected: {0}")]
+    Collateral(Arc<ClientError>),
 }
 
 /// A result of the client modules.
@@ -215,9 +218,22 @@ impl ClientError {
         ClientError::Invalid(what.into())
     }
 
+    /// Returns the error for the records that fail as a consequence of this one.
+    pub fn collateral(&self) -> ClientError {
+        ClientError::Collateral(Arc::new(self.root_cause().clone()))
+    }
+
+    /// Returns the rejected record's error for [`ClientError::Collateral`], and this error otherwise.
+    pub fn root_cause(&self) -> &ClientError {
+        match self {
+            ClientError::Collateral(cause) => cause,
+            error => error,
+        }
+    }
+
     /// Returns Kafka's error code, if a broker returned one.
     pub fn code(&self) -> Option<ErrorCode> {
-        match self {
+        match self.root_cause() {
             ClientError::Kafka { code, .. } => Some(*code),
             _ => None,
         }
@@ -235,7 +251,7 @@ impl ClientError {
 
     /// Returns whether the same request may succeed later.
     pub fn retriable(&self) -> bool {
-        match self {
+        match self.root_cause() {
             ClientError::Kafka { code, .. } => code.retriable(),
             ClientError::Timeout { .. } | ClientError::Disconnected { .. } | ClientError::BufferFull { .. } => true,
             _ => false,

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, timedelta, timezone
 from typing import Any
@@ -263,8 +264,29 @@ def test_a_topic_that_returns_smaller_and_grows_has_each_acknowledged_record(clu
         producer.send(topic.name, "deleted", partition=0).result()
         topic.delete()
         topic = cluster.create_topic("returning", num_partitions=1)
-        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="created again without this partition"):
+        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="recreated without this partition"):
             producer.send(topic.name, "failed", partition=2).result()
         cluster.admin().create_partitions(topic.name, 3)
         assert [producer.send(topic.name, value, partition=2).result().offset for value in "ab"] == [0, 1]
     assert [message.value for message in read(cluster, topic)] == [b"a", b"b"]
+
+
+def test_a_uuid_is_sent_as_text(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    identifier = uuid.uuid4()
+    with cluster.producer() as producer:
+        producer.send(topic, identifier, key=identifier, headers={"trace": identifier})
+    with cluster.consumer(topic.name, start="earliest") as consumer:
+        message = next(consumer)
+    text = str(identifier).encode()
+    assert (message.key, message.value, dict(message.headers)) == (text, text, {"trace": text})
+
+
+def test_a_dict_that_changes_during_serialization_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    class Clearing(uuid.UUID):
+        def __str__(self) -> str:
+            row.clear()
+            return "cleared"
+
+    row = {"first": Clearing(int=1), "second": 2}
+    with cluster.producer() as producer, pytest.raises(RuntimeError, match="changed size"):
+        producer.send(topic, row)

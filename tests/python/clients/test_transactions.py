@@ -125,7 +125,7 @@ def test_only_the_bad_row_of_a_transaction_is_blamed(cluster: sl.Cluster, bad: d
     with cluster.producer(transactional_id="blame", max_request_size=1000) as producer:
         with pytest.raises(errors.TransactionAbortableError), producer.transaction():
             failed = producer.send_table("blame", [good, good | bad, good], value="value", partition="partition").failed
-        assert [row for row, error in failed if "another record" not in str(error)] == [1]
+        assert [row for row, error in failed if not error.collateral] == [1]
         assert type(failed[-1][1]) is type(dict(failed)[1])
 
 

@@ -1,12 +1,15 @@
 """A client that has to wait logs the reason, and its final error names the same reason."""
 
+import asyncio
 import logging
 import re
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -180,10 +183,107 @@ def test_unchecked_failed_deliveries_are_reported(cluster: sl.Cluster, small: sl
         delivery = producer.send(small.name, b"x" * 1000)
         with pytest.raises(sl.errors.MessageTooLargeError):
             delivery.result()
-    assert len(log.lines) == 1, "an error that somebody has seen is not told again"
+    assert len(log.lines) == 1, "an error that somebody has seen is not logged"
     with cluster.producer() as producer:
         producer.send(small.name, b"x" * 1000)
     assert len(log.lines) == 2, "leaving the block reports as flush does"
+
+
+def test_a_running_producer_logs_the_failures_that_were_not_observed(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], log: Log, caplog: pytest.LogCaptureFixture
+) -> None:
+    topic = new_topic(cleanup_policy="compact")
+    with cluster.producer(linger_ms=500) as producer:
+        deliveries = [producer.send(topic, "no key") for _ in range(5)]
+        with pytest.raises(sl.errors.InvalidRecordError):
+            deliveries[0].result()
+        repr(deliveries[1])
+        assert re.search(f"{topic.name}.*4 records were not written.*without key", log.wait_for("not written"))
+    until("the line is captured", lambda: caplog.records)
+    assert [record.levelname for record in caplog.records] == ["ERROR"]
+
+
+def test_a_failure_is_logged_after_a_cancelled_await(cluster: sl.Cluster, small: sl.Topic, log: Log) -> None:
+    async def main() -> None:
+        async with cluster.async_producer(linger_ms=500) as producer:
+            await producer.partitions_for(small.name)
+            task = asyncio.create_task(producer.send(small.name, b"x" * 1000))
+            await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.to_thread(log.wait_for, "1 record was not written.*MESSAGE_TOO_LARGE")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("size", [1000, 2_000_000], ids=["by the broker", "by the client"])
+def test_send_table_logs_rejected_rows_while_it_runs(cluster: sl.Cluster, small: sl.Topic, log: Log, size: int) -> None:
+    now = time.time_ns() // 1_000_000
+    table = pa.table({"value": [b"x" * size, b""], "at": [now, now + HOUR_MS]})
+
+    async def main() -> None:
+        async with cluster.async_producer() as producer:
+            task = asyncio.create_task(producer.send_table(small, table, value="value", timestamp="at", pace=1))
+            await asyncio.to_thread(log.wait_for, "1 record was not written.*MESSAGE_TOO_LARGE")
+            assert task.cancel()
+
+    asyncio.run(main())
+
+
+def test_closing_the_client_logs_a_failed_delivery_that_was_kept(
+    cluster: sl.Cluster, small: sl.Topic, log: Log
+) -> None:
+    with sl.connect(cluster.bootstrap_servers) as client:
+        producer = client.producer()
+        delivery = producer.send(small.name, b"x" * 1000)
+    log.wait_for("1 record was not written")
+    assert delivery.done()
+
+
+def test_a_slow_close_logs_what_it_waits_for_and_drops_nothing(log: Log) -> None:
+    with sl.Cluster() as cluster:
+        producer = cluster.producer()
+        producer.send("orders", "first").result()
+        consumer = cluster.consumer("orders", group_id="billing", start="earliest")
+        next(consumer)
+        queue = cluster.queue("orders", group_id="shipping")
+        job = queue.next(60)
+        assert job is not None
+        cluster.brokers[0].pause()
+        job.accept()
+        delivery = producer.send("orders", "second")
+        threads = [threading.Thread(target=client.close) for client in (producer, consumer, queue)]
+        for thread in threads:
+            thread.start()
+        log.wait_for('closing the producer .* up to 121 s: waiting for 1 record to be written to "orders"')
+        log.wait_for('closing the consumer .* up to 25 s: waiting for the coordinator.*"billing"')
+        log.wait_for("closing the queue .* waiting for the brokers")
+        log.wait_for("waiting 5 s for broker 1")
+        cluster.brokers[0].resume()
+        for thread in threads:
+            thread.join()
+        assert delivery.result().offset == 1
+
+
+@pytest.mark.parametrize(
+    ("api", "error"),
+    [
+        ("InitProducerId", "COORDINATOR_LOAD_IN_PROGRESS"),
+        ("Fetch", "KAFKA_STORAGE_ERROR"),
+        ("OffsetCommit", "GROUP_AUTHORIZATION_FAILED"),
+    ],
+)
+def test_background_retries_are_logged(log: Log, api: str, error: str) -> None:
+    with sl.Cluster() as cluster, cluster.producer() as producer:
+        fault = cluster.brokers[0].fail_requests(api, error)
+        producer.send("orders", "tea")
+        with cluster.consumer("orders", group_id="billing", start="earliest", auto_commit_interval_ms=100) as consumer:
+
+            def is_logged() -> bool:
+                consumer.poll(timeout=0.1)
+                return any(error in line and "trying again" in line for line in log.lines)
+
+            until("the retry is logged", is_logged)
+            fault.end()
 
 
 def test_offsets_of_a_misspelt_topic_are_an_error_before_the_timeout(strict: sl.Cluster) -> None:

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use strandline_client::consumer::Consumer as Reader;
@@ -17,6 +17,7 @@ use strandline_python_runtime::log::Level;
 use strandline_python_runtime::{Close, Closing, log, types};
 
 use crate::consumer::inner::Inner;
+use crate::slow_close::SlowClose;
 
 /// The state of the call of `on_revoke` at an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,13 +134,17 @@ impl Close for Inner {
 
     fn close(self: Arc<Self>, within: Duration) -> Closing {
         Box::pin(async move {
-            let began = Instant::now();
+            let mut close = SlowClose::new("consumer", within);
             // Messages that take longer are not committed.
-            let _ = tokio::time::timeout(within.mul_f64(0.8), self.until_idle()).await;
+            let idle = tokio::time::timeout(within.mul_f64(0.8), self.until_idle());
+            let _ = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
             self.stop_reading();
             self.closed.store(true, Ordering::Release);
-            let left = || within.saturating_sub(began.elapsed());
-            let Ok(mut reader) = tokio::time::timeout(left(), self.claim()).await else { return };
+            let claim = tokio::time::timeout(close.remaining(), self.claim());
+            let Ok(mut reader) = close.wait(claim, || "another call on this consumer to return".to_owned()).await
+            else {
+                return;
+            };
             let is_undecided = self.buffer.lock().is_undecided();
             if let Some(group) = reader.config().group_id.as_ref().filter(|_| is_undecided)
                 && reader.config().auto_commit.is_some()
@@ -151,7 +156,14 @@ impl Close for Inner {
                 log::soon(Level::Warning, sentence);
             }
             self.prepare_last_commit(&mut reader);
-            reader.close(left()).await;
+            let group = reader.config().group_id.clone().unwrap_or_default();
+            let network = reader.network().clone();
+            let describe = || {
+                let cause = network.trouble().map(|error| format!(" ({error})")).unwrap_or_default();
+                format!("the coordinator, to commit offsets and leave group {group:?}{cause}")
+            };
+            let closing = reader.close(close.remaining());
+            close.wait(closing, describe).await;
         })
     }
 }

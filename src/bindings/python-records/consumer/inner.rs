@@ -180,7 +180,11 @@ impl Inner {
             && let Some(topic) = missing.first()
         {
             let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            return Err(ClientError::with_message(code, format!("topic {topic}"), Some("there is no end to stop at")));
+            return Err(ClientError::with_message(
+                code,
+                format!("topic {topic}"),
+                Some("stop_at_end requires an existing topic"),
+            ));
         }
         self.ends.lock().shared = true;
         self.unresolved.lock().clear();

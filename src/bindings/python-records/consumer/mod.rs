@@ -230,7 +230,7 @@ pub fn group_offsets(
         let no_group = || ClientError::invalid("the consumer has no group: create it with group_id");
         let committer = reader.committer().ok_or_else(no_group)?;
         if reader.config().auto_commit.is_some() {
-            let advice = "the consumer commits its offsets itself, also those of aborted transactions: create it with \
+            let advice = "the consumer auto-commits its offsets, even after an aborted transaction: create it with \
                           enable_auto_commit=False";
             return Err(ClientError::invalid(advice));
         }

@@ -69,7 +69,7 @@ impl Inner {
     pub(crate) fn check_not_processing(&self) -> PyResult<()> {
         match *self.processing.borrow() {
             Some(_) => Err(errors::invalid(
-                "process is running on this consumer, and polls it: a handler needs no poll to stay in the group",
+                "process is running on this consumer, and polls it: handlers do not need to poll to stay in the group",
             )),
             None => Ok(()),
         }

@@ -67,7 +67,7 @@ impl Held {
                     Decision::Release | Decision::HandBack => "released",
                     Decision::Reject => "rejected",
                 };
-                Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
+                Err(errors::invalid(format!("the job was {done} already: a job can only be acknowledged once")))
             }
         }
     }

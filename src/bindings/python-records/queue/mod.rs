@@ -24,6 +24,7 @@ pub use self::job::Job;
 use self::loops::Current;
 pub use self::loops::{NativeAsyncJobs, NativeJobs};
 use crate::producer::{AsyncProducer, Producer};
+use crate::slow_close::SlowClose;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::{Call, nothing};
@@ -113,7 +114,9 @@ impl Opened {
 
     async fn close_now(self: Arc<Self>, within: Duration) {
         // Without an answer in time, the brokers release the jobs when the connections end.
-        let _ = tokio::time::timeout(within, self.queue.close()).await;
+        let closing = tokio::time::timeout(within, self.queue.close());
+        let describe = || "the brokers, to acknowledge finished jobs and leave the group".to_owned();
+        let _ = SlowClose::new("queue", within).wait(closing, describe).await;
     }
 }
 

@@ -78,9 +78,11 @@ impl Consumer {
                 Some(member) => member.commit_once(&committer, &offsets).await,
                 None => offsets::commit_once(&network, &committer, &offsets).await,
             };
-            if let Err(error) = committed {
-                // The next commit will include these offsets.
-                tracing::debug!(group = committer.group, %error, "could not commit offsets");
+            // The next commit includes these offsets, so only repeated failures are logged.
+            let subject = format!("auto-commit for group {}", committer.group);
+            match committed {
+                Err(error) if !error.is_missing_topic() => network.note_trouble(&subject, &error),
+                _ => network.troubles().passed(&subject),
             }
         });
     }

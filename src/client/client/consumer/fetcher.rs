@@ -180,7 +180,10 @@ impl Fetcher {
             match result {
                 Ok(response) => this.answered(node, &requested, response),
                 Err(error) => {
-                    tracing::debug!(node, %error, "a fetch failed");
+                    match error {
+                        ClientError::Timeout { .. } => strandline_network::trouble::warn(&error),
+                        _ => tracing::debug!(node, %error, "a fetch failed"),
+                    }
                     this.sessions.lock().entry(node).or_default().lost();
                     if error.wants_metadata() {
                         this.network.doubt(node);
@@ -322,6 +325,9 @@ impl Fetcher {
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
         (partition.fetching, partition.marks) = (false, marks);
+        if partition.failures > 0 {
+            self.network.troubles().passed(&requested.name.to_string());
+        }
         if answer.preferred_read_replica >= 0 && answer.preferred_read_replica != node {
             partition.preferred =
                 Some((answer.preferred_read_replica, self.now() + self.network.config().metadata_max_age));
@@ -346,9 +352,14 @@ impl Fetcher {
             partition.fetching = false;
             let mut failure = None;
             if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.from_leader {
-                tracing::info!(partition = %requested.name, offset = requested.ask.from, "the offset is out of range");
                 if partition.out_of_range() {
                     failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
+                    if failure.is_none() {
+                        let (name, offset) = (&requested.name, requested.ask.from);
+                        tracing::warn!(
+                            "offset {offset} is out of range for {name}: resuming according to auto.offset.reset"
+                        );
+                    }
                 }
             } else if !requested.from_leader {
                 // The next fetch goes to the leader, at once.
@@ -363,6 +374,10 @@ impl Fetcher {
                         error.code(),
                         Some(ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH)
                     );
+                // Connection failures are logged separately.
+                if passes && error.code().is_some() {
+                    self.network.note_trouble(&requested.name.to_string(), error);
+                }
                 failure = (!passes).then(|| error.clone());
             }
             if let Some(error) = failure {

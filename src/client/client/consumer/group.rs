@@ -301,9 +301,9 @@ impl Link {
             .collect();
         if !others.is_empty() {
             tracing::warn!(
-                "group {} is rebalancing and waits until its other members poll ({}), or at first for more members \
-                 (group.initial.rebalance.delay.ms): close an earlier consumer that is no longer used; one whose \
-                 process has ended is removed after its session.timeout.ms",
+                "group {} is rebalancing and waits for its other members to poll ({}), or, if it is new, for more members to join \
+                 (group.initial.rebalance.delay.ms): close any unused consumer. A member whose \
+                 process has exited is removed after its session.timeout.ms",
                 self.group,
                 others.join(", ")
             );

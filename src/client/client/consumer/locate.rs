@@ -270,7 +270,7 @@ impl Fetcher {
                 Parted::At { position } => {
                     tracing::warn!(
                         "{name} lost records that this consumer has read, {}: its leader was elected from outside the \
-                         in-sync replicas; going on with what the new leader has",
+                         in-sync replicas; resuming from the new leader's log",
                         lost(end, position)
                     );
                     if end < 0 {

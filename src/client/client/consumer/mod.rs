@@ -391,8 +391,11 @@ impl Consumer {
                 () = async {
                     // Leaving takes time too, and the other members wait for it.
                     tokio::select! {
+                        biased;
                         () = self.commit_now() => {}
-                        () = clock.sleep(timeout.mul_f64(0.8)) => {}
+                        () = clock.sleep(timeout.mul_f64(0.8)) => {
+                            tracing::warn!("the final offset commit timed out, so messages may be delivered again");
+                        }
                     }
                     if self.subscription.is_shared() {
                         self.leave("the consumer was closed").await;

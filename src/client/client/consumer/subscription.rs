@@ -189,7 +189,7 @@ impl Assignment {
         match policy {
             OffsetReset::None => self.fail(name, ClientError::NoOffset(name.clone())),
             _ => {
-                tracing::warn!(partition = %name, "the topic was created again, so it is read from its beginning");
+                tracing::warn!(partition = %name, "the topic was recreated, so it is read from the beginning");
                 self.seek(name, Position::Reset(EARLIEST));
             }
         }

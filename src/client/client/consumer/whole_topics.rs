@@ -33,7 +33,7 @@ impl Consumer {
             self.assign(whole.iter().flat_map(|(topic, count)| all_of(topic, *count)))?;
             self.whole = whole;
             for topic in self.missing() {
-                tracing::warn!("topic {topic} does not exist: this consumer reads nothing of it until it is created");
+                tracing::warn!("topic {topic} does not exist: the consumer will start reading once it is created");
             }
             Ok(self.missing().cloned().collect())
         })

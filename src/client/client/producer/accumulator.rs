@@ -3,7 +3,7 @@
 //! Any thread appends records; only the sender removes batches. A partition with unsent batches is on the sender's list
 //! once. Memory is counted by batch: `batch.size` is reserved when a batch is created and released when it is done.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -18,7 +18,8 @@ use tokio::sync::Notify;
 
 use super::Record;
 use super::coordinator::Transactions;
-use super::delivery::{BatchDelivery, Delivery, Unseen};
+use super::delivery::{BatchDelivery, Delivery};
+use super::failures::Failures;
 use super::partition_queue::{PartitionQueue, Ratio, Waiting};
 use super::partitioner::{Sticky, draw, partition_of_key};
 use super::transaction::Transaction;
@@ -34,9 +35,6 @@ pub enum Refused {
     /// Retrying will not help.
     Never(ClientError),
 }
-
-/// The number of failed batches that are kept for a report.
-const FAILED_LIMIT: usize = 10_000;
 
 /// The queues of unsent records.
 #[derive(Debug)]
@@ -59,8 +57,7 @@ pub struct Accumulator {
     pub(crate) closed: AtomicBool,
     /// Every batch that is not done; a flush waits for them.
     incomplete: Mutex<HashMap<usize, Arc<BatchDelivery>>>,
-    /// Failed batches since the last report.
-    failed: Mutex<VecDeque<Arc<BatchDelivery>>>,
+    pub(super) failures: Mutex<Failures>,
     /// Set if the producer has a transactional id.
     pub transactions: Option<Arc<Transactions>>,
 }
@@ -104,7 +101,7 @@ impl Accumulator {
             patient: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             incomplete: Mutex::default(),
-            failed: Mutex::default(),
+            failures: Mutex::default(),
             transactions,
         }
     }
@@ -158,6 +155,7 @@ impl Accumulator {
         let count = topic.count;
         let partition = match (record.partition, record.key) {
             (Some(partition), _) => partition,
+            _ if count == 1 => 0,
             (None, Some(key)) if !self.config.ignore_keys => partition_of_key(key, count),
             _ => topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count)),
         };
@@ -179,7 +177,9 @@ impl Accumulator {
             return Err(Refused::Never(transactions.refusal()));
         }
         if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
+            let mut batch_size = batch_size;
             if let Some(full) = inner.open.take() {
+                batch_size = batch_size.max(queue.busy_batch_size.load(Ordering::Relaxed));
                 inner.full.push_back(full);
                 self.wake.notify_one();
             }
@@ -297,22 +297,23 @@ impl Accumulator {
         }
     }
 
-    /// Keeps a failed batch for the next report; if there are too many, only the newest are kept.
+    /// Keeps a failed batch for the next report.
     pub(crate) fn note_failed(&self, batch: Arc<BatchDelivery>) {
-        let mut failed = self.failed.lock();
-        if failed.len() >= FAILED_LIMIT {
-            failed.pop_front();
+        let mut failures = self.failures.lock();
+        if failures.is_empty() {
+            // The sender has to schedule the report.
+            self.wake.notify_one();
         }
-        failed.push_back(batch);
+        failures.push(self.clock.monotonic(), batch);
     }
 
-    /// Returns the failed records since the last call whose deliveries were not checked. With `abandoned` only records
-    /// whose deliveries no longer exist.
-    pub(crate) fn take_unseen(&self, abandoned: bool) -> Option<Unseen> {
-        let failed = std::mem::take(&mut *self.failed.lock());
-        let failed = failed.iter().filter(|batch| !abandoned || Arc::strong_count(batch) == 1);
-        let unseen = failed.filter_map(|batch| batch.unseen());
-        unseen.reduce(|first, next| Unseen { records: first.records + next.records, ..first })
+    /// Returns the number of records without a result, by topic.
+    pub(super) fn pending_records(&self) -> BTreeMap<String, usize> {
+        let mut pending = BTreeMap::new();
+        for batch in self.incomplete.lock().values() {
+            *pending.entry(batch.topic().to_owned()).or_default() += batch.records() as usize;
+        }
+        pending
     }
 
     /// Returns the topics that records were sent to.

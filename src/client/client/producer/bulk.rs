@@ -18,7 +18,7 @@ use strandline_common::ids::Offset;
 use super::accumulator::{Hurry, Patience, Refused, TopicQueues};
 use super::batch_size::BatchSize;
 use super::delivery::BatchDelivery;
-use super::{Producer, Record};
+use super::{Delivery, Producer, Record};
 use crate::{ClientError, Result};
 
 /// Sends many records to one topic; see the module.
@@ -45,6 +45,23 @@ pub struct BulkReport {
     pub written: BTreeMap<i32, WrittenRecords>,
     /// The numbers of the failed records, in order, each with the reason.
     pub failed: Vec<(u64, ClientError)>,
+    /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
+    deliveries: Vec<Delivery>,
+}
+
+impl BulkReport {
+    /// Stops the producer from logging these failures, because the caller reports them.
+    pub fn mark_observed(&self) {
+        for delivery in &self.deliveries {
+            delivery.result();
+        }
+    }
+
+    /// Returns the first record that failed on its own account, or else the first failed record.
+    pub fn first_cause(&self) -> Option<&(u64, ClientError)> {
+        let cause = self.failed.iter().find(|(_, error)| !matches!(error, ClientError::Collateral(_)));
+        cause.or(self.failed.first())
+    }
 }
 
 /// The written records of one partition.
@@ -130,7 +147,7 @@ impl<'a> Bulk<'a> {
 
     /// Records that a record cannot be sent.
     pub fn refuse(&mut self, number: u64, error: ClientError) {
-        self.producer.note_refused(&error);
+        self.runs.report.deliveries.push(self.producer.failed(&self.topic, None, error.clone()));
         self.runs.report.failed.push((number, error));
     }
 
@@ -340,9 +357,13 @@ impl Runs {
             _ => {
                 let mut count = WrittenRecords::default();
                 for (index, distance) in &run.records {
-                    match run.batch.delivery(*index, -1).result() {
+                    let delivery = run.batch.delivery(*index, -1);
+                    match delivery.peek() {
                         Some(Ok(delivered)) => count.add(1, delivered.offset, delivered.offset),
-                        Some(Err(error)) => self.report.failed.push((run.first + u64::from(*distance), error)),
+                        Some(Err(error)) => {
+                            self.report.failed.push((run.first + u64::from(*distance), error));
+                            self.report.deliveries.push(delivery);
+                        }
                         // It is done, so there is a result.
                         None => {}
                     }

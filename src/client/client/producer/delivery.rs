@@ -1,14 +1,15 @@
 //! The results of records: one state for a batch, and a handle for each record.
 //!
 //! A [`Delivery`] consists of the batch's state and the record's index in it; a record needs no allocation. A batch
-//! that was too large for the broker is split: its state then refers to the states of its parts. The state of a batch that
-//! was joined to an earlier one refers to the state of that one.
+//! that is too large or contains invalid records is split, and its state then points to the states of its two parts. The state
+//! of a batch that was joined to an earlier batch points to that batch's state.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -18,6 +19,9 @@ use crate::{ClientError, Result};
 
 /// Called once a batch is done.
 type Callback = Box<dyn FnOnce() + Send>;
+
+/// The invalid records of a batch with their errors, sorted by index.
+pub(crate) type Culprits = Arc<[(u32, ClientError)]>;
 
 /// The position of a written record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,8 +58,8 @@ pub(crate) enum Outcome {
     Failed {
         /// The reason.
         error: ClientError,
-        /// The records that caused the error, if the broker named them, each with its own message.
-        culprits: Arc<[(u32, ClientError)]>,
+        /// The records that caused the error, if the broker identified them.
+        culprits: Culprits,
     },
 }
 
@@ -71,26 +75,35 @@ pub(crate) struct BatchDelivery {
     partition: i32,
     /// The number of its records.
     records: AtomicU32,
-    /// Whether the program has seen its error.
-    seen: AtomicBool,
     state: Mutex<BatchState>,
 }
 
-/// Failed records whose deliveries were not checked.
-#[derive(Debug, Clone)]
-pub struct Unseen {
-    /// The number of records.
-    pub records: u64,
-    /// The error of the first one.
-    pub error: ClientError,
+/// Selects the records for the first part of a split batch. The second part gets the rest.
+pub(crate) enum Cut {
+    /// The records before this index.
+    Before(u32),
+    /// The records at these indexes, in ascending order.
+    Indexes(Vec<u32>),
 }
 
-impl fmt::Display for Unseen {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unseen { records, error } = self;
-        match records {
-            1 => write!(f, "1 record was not written: {error}"),
-            _ => write!(f, "{records} records were not written; the first: {error}"),
+impl Cut {
+    /// Returns the part that contains a record, and the record's index in that part.
+    pub(crate) fn locate(&self, index: u32) -> (usize, u32) {
+        match self {
+            Cut::Before(end) if index < *end => (0, index),
+            Cut::Before(end) => (1, index - end),
+            Cut::Indexes(indexes) => match indexes.binary_search(&index) {
+                Ok(position) => (0, position as u32),
+                Err(removed) => (1, index - removed as u32),
+            },
+        }
+    }
+
+    /// Returns the number of records in the first part.
+    pub(crate) fn count(&self) -> u32 {
+        match self {
+            Cut::Before(end) => *end,
+            Cut::Indexes(indexes) => indexes.len() as u32,
         }
     }
 }
@@ -100,9 +113,9 @@ enum BatchState {
         wakers: Vec<Waker>,
         callbacks: Vec<Callback>,
     },
-    Done(Outcome),
-    /// The index of each part's first record, and the part.
-    Split(Vec<(u32, Arc<BatchDelivery>)>),
+    /// The result, and the indexes of the failed records whose errors the program has observed.
+    Done(Outcome, BTreeSet<u32>),
+    Split(Cut, [Arc<BatchDelivery>; 2]),
     /// The batch that has its records, and the index of the first one there.
     Joined(Arc<BatchDelivery>, u32),
 }
@@ -110,8 +123,7 @@ enum BatchState {
 impl BatchDelivery {
     pub(crate) fn new(topic: Arc<str>, partition: i32) -> Arc<BatchDelivery> {
         let state = BatchState::Waiting { wakers: Vec::new(), callbacks: Vec::new() };
-        let (records, seen) = (AtomicU32::new(0), AtomicBool::new(false));
-        Arc::new(BatchDelivery { topic, partition, records, seen, state: Mutex::new(state) })
+        Arc::new(BatchDelivery { topic, partition, records: AtomicU32::new(0), state: Mutex::new(state) })
     }
 
     /// Sets the current number of records in the batch. Called under the partition's lock.
@@ -120,13 +132,14 @@ impl BatchDelivery {
         self.records.store(records, Ordering::Relaxed);
     }
 
-    /// Returns the number of records and the error, if the batch failed and the program has not seen it.
-    pub(crate) fn unseen(&self) -> Option<Unseen> {
-        match &*self.state.lock() {
-            BatchState::Done(Outcome::Failed { error, .. }) if !self.seen.load(Ordering::Relaxed) => {
-                Some(Unseen { records: self.records.load(Ordering::Relaxed).into(), error: error.clone() })
+    /// Calls `visit` with the topic and error of each failed record that the program has not observed.
+    pub(crate) fn for_each_unobserved(&self, mut visit: impl FnMut(&Arc<str>, &ClientError)) {
+        let state = self.state.lock();
+        let BatchState::Done(Outcome::Failed { error, culprits }, observed) = &*state else { return };
+        for index in 0..self.records.load(Ordering::Relaxed) {
+            if !observed.contains(&index) {
+                visit(&self.topic, own_error(culprits, index).unwrap_or(error));
             }
-            _ => None,
         }
     }
 
@@ -134,6 +147,14 @@ impl BatchDelivery {
     #[inline]
     pub(crate) fn delivery(self: &Arc<Self>, index: u32, timestamp: Timestamp) -> Delivery {
         Delivery { batch: self.clone(), index, timestamp }
+    }
+
+    pub(crate) fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    pub(crate) fn records(&self) -> u32 {
+        self.records.load(Ordering::Relaxed)
     }
 
     /// Returns the partition of its records.
@@ -145,8 +166,8 @@ impl BatchDelivery {
     pub(crate) fn is_done(&self) -> bool {
         let parts: Vec<_> = match &*self.state.lock() {
             BatchState::Waiting { .. } => return false,
-            BatchState::Done(_) => return true,
-            BatchState::Split(parts) => parts.iter().map(|(_, part)| part.clone()).collect(),
+            BatchState::Done(..) => return true,
+            BatchState::Split(_, parts) => parts.to_vec(),
             BatchState::Joined(whole, _) => vec![whole.clone()],
         };
         parts.iter().all(|part| part.is_done())
@@ -156,7 +177,7 @@ impl BatchDelivery {
     /// whole. Otherwise each record has its own result.
     pub(crate) fn written(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
-            BatchState::Done(Outcome::Written { base_offset, .. }) => Some(*base_offset),
+            BatchState::Done(Outcome::Written { base_offset, .. }, _) => Some(*base_offset),
             BatchState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
             _ => None,
         }
@@ -164,30 +185,20 @@ impl BatchDelivery {
 
     /// Sets the result of the batch; only the first call counts.
     pub(crate) fn complete(&self, outcome: Outcome) {
-        self.settle(BatchState::Done(outcome));
+        self.settle(BatchState::Done(outcome, BTreeSet::new()));
     }
 
-    /// Splits the batch into parts that begin at these indexes, and returns the parts' states.
-    pub(crate) fn split(&self, starts: &[u32]) -> Vec<Arc<BatchDelivery>> {
-        let parts: Vec<_> = starts.iter().map(|_| BatchDelivery::new(self.topic.clone(), self.partition)).collect();
-        let ends = starts.iter().skip(1).copied().chain([self.records.load(Ordering::Relaxed)]);
-        for ((part, start), end) in parts.iter().zip(starts).zip(ends) {
-            part.set_records(end.saturating_sub(*start));
-        }
-        let callbacks = self.settle(BatchState::Split(starts.iter().copied().zip(parts.iter().cloned()).collect()));
-        // Callbacks for the whole batch run when the last part is done.
-        if !callbacks.is_empty() {
-            let left = Arc::new(AtomicUsize::new(parts.len()));
-            let callbacks = Arc::new(Mutex::new(callbacks));
-            for part in &parts {
-                let (left, callbacks) = (left.clone(), callbacks.clone());
-                part.on_done(Box::new(move || {
-                    if left.fetch_sub(1, Ordering::AcqRel) == 1 {
-                        let callbacks = std::mem::take(&mut *callbacks.lock());
-                        callbacks.into_iter().for_each(|callback| callback());
-                    }
-                }));
-            }
+    /// Splits the batch in two, and returns the states of the parts.
+    pub(crate) fn split(&self, cut: Cut) -> [Arc<BatchDelivery>; 2] {
+        let rest = self.records.load(Ordering::Relaxed).saturating_sub(cut.count());
+        let parts = [cut.count(), rest].map(|records| {
+            let part = BatchDelivery::new(self.topic.clone(), self.partition);
+            part.set_records(records);
+            part
+        });
+        // Callbacks for the whole batch run when both parts are done.
+        for callback in self.settle(BatchState::Split(cut, parts.clone())) {
+            self.on_done(callback);
         }
         parts
     }
@@ -200,7 +211,7 @@ impl BatchDelivery {
 
     /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
     fn settle(&self, settled: BatchState) -> Vec<Callback> {
-        let is_done = matches!(settled, BatchState::Done(_));
+        let is_done = matches!(settled, BatchState::Done(..));
         let mut state = self.state.lock();
         if !matches!(*state, BatchState::Waiting { .. }) {
             return Vec::new();
@@ -220,7 +231,7 @@ impl BatchDelivery {
         let mut state = self.state.lock();
         match &mut *state {
             BatchState::Waiting { callbacks, .. } => callbacks.push(callback),
-            BatchState::Done(_) => {
+            BatchState::Done(..) => {
                 drop(state);
                 callback();
             }
@@ -229,24 +240,18 @@ impl BatchDelivery {
                 drop(state);
                 whole.on_done(callback);
             }
-            BatchState::Split(parts) => {
-                let parts: Vec<_> = parts.iter().map(|(_, part)| part.clone()).collect();
+            BatchState::Split(_, parts) => {
+                let [first, second] = parts.clone();
                 drop(state);
-                let left = Arc::new(AtomicUsize::new(parts.len()));
-                let callback = Arc::new(Mutex::new(Some(callback)));
-                for part in parts {
-                    let (left, callback) = (left.clone(), callback.clone());
-                    part.on_done(Box::new(move || {
-                        if left.fetch_sub(1, Ordering::AcqRel) == 1
-                            && let Some(callback) = callback.lock().take()
-                        {
-                            callback();
-                        }
-                    }));
-                }
+                first.on_done(Box::new(move || second.on_done(callback)));
             }
         }
     }
+}
+
+fn own_error(culprits: &Culprits, index: u32) -> Option<&ClientError> {
+    let position = culprits.binary_search_by_key(&index, |(culprit, _)| *culprit).ok()?;
+    Some(&culprits[position].1)
 }
 
 impl Delivery {
@@ -262,10 +267,15 @@ impl Delivery {
 
     /// Returns whether the result is known.
     pub fn is_done(&self) -> bool {
-        self.look(false, |_| ()).is_some()
+        self.peek().is_some()
     }
 
-    /// Returns the result, once it is known.
+    /// Returns the result, once it is known, without marking an error as observed.
+    pub fn peek(&self) -> Option<Result<Delivered>> {
+        self.look(false, |_| ())
+    }
+
+    /// Returns the result, once it is known. An error counts as observed, so the producer does not log it.
     pub fn result(&self) -> Option<Result<Delivered>> {
         self.look(true, |_| ())
     }
@@ -277,7 +287,7 @@ impl Delivery {
         self.batch.on_done(Box::new(callback));
     }
 
-    /// Returns whether both records were sent in one batch, and will be done together.
+    /// Returns whether both records were appended to the same batch. Their results may still differ.
     pub fn same_batch(&self, other: &Delivery) -> bool {
         Arc::ptr_eq(&self.batch, &other.batch)
     }
@@ -294,18 +304,17 @@ impl Delivery {
                         waiting(wakers);
                         return None;
                     }
-                    BatchState::Done(outcome) => {
+                    BatchState::Done(outcome, observed) => {
                         let result = self.judge(outcome, index);
                         if is_seen && result.is_err() {
-                            batch.seen.store(true, Ordering::Relaxed);
+                            observed.insert(index);
                         }
                         return Some(result);
                     }
-                    BatchState::Split(parts) => {
-                        let at = parts.partition_point(|(start, _)| *start <= index).saturating_sub(1);
-                        let (start, part) = &parts[at];
-                        index -= start;
-                        part.clone()
+                    BatchState::Split(cut, parts) => {
+                        let (part, index_in_part) = cut.locate(index);
+                        index = index_in_part;
+                        parts[part].clone()
                     }
                     BatchState::Joined(whole, start) => {
                         index += *start;
@@ -325,10 +334,7 @@ impl Delivery {
                 offset: base_offset.map(|base| base + i64::from(index)),
                 timestamp: append_time.unwrap_or(self.timestamp),
             }),
-            Outcome::Failed { error, culprits } => {
-                let own = culprits.iter().find(|(culprit, _)| *culprit == index);
-                Err(own.map_or_else(|| error.clone(), |(_, error)| error.clone()))
-            }
+            Outcome::Failed { error, culprits } => Err(own_error(culprits, index).unwrap_or(error).clone()),
         }
     }
 }
@@ -357,12 +363,14 @@ impl fmt::Debug for Delivery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = f.debug_struct("Delivery");
         text.field("topic", &self.batch.topic).field("partition", &self.batch.partition);
-        text.field("result", &self.result()).finish()
+        text.field("result", &self.peek()).finish()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
     use super::*;
 
     fn written(base_offset: i64) -> Outcome {
@@ -394,7 +402,7 @@ mod tests {
             });
         };
         count(&deliveries[0]);
-        let parts = batch.split(&[0, 2]);
+        let parts = batch.split(Cut::Before(2));
         count(&deliveries[4]);
         parts[0].complete(written(10));
         assert_eq!(deliveries[1].result().unwrap().unwrap().offset, Some(11));

@@ -10,6 +10,7 @@
 //! | `coordinator` | the calls that wait for the transaction, and its requests |
 //! | `sender` | the task that drives the machine with the connections of the cluster |
 //! | [`delivery`] | the results of records |
+//! | [`failures`] | logging the errors that the program has not observed |
 //! | [`bulk`] | many records to one topic, such as the rows of a table |
 //! | [`record_queue`] | queues for callers that must not wait, while there is no memory or metadata |
 //!
@@ -23,6 +24,7 @@ pub mod bulk;
 #[doc(hidden)]
 pub mod coordinator;
 pub mod delivery;
+pub mod failures;
 #[doc(hidden)]
 pub mod machine;
 pub mod partition_queue;
@@ -39,7 +41,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_config::Values;
 use strandline_record::Header;
@@ -50,7 +52,8 @@ use accumulator::{Accumulator, Refused};
 pub use bulk::Bulk;
 use coordinator::Transactions;
 use delivery::{BatchDelivery, Outcome};
-pub use delivery::{Delivered, Delivery, Unseen};
+pub use delivery::{Delivered, Delivery};
+use failures::Failures;
 pub use record_queue::RecordQueue;
 use sender::Sender;
 use strandline_network::config::{NetworkConfig, ProducerConfig};
@@ -321,7 +324,7 @@ impl Producer {
             self.accumulator.wake.notify_one();
             self.flush().await;
             // The caller knows that these records were not written.
-            let _ = self.accumulator.take_unseen(false);
+            self.failures().take_all();
             self.call(|transaction, now| transaction.end(false, now)).await
         })
     }
@@ -357,11 +360,9 @@ impl Producer {
         batch.delivery(0, -1)
     }
 
-    /// Returns the records that failed since the last call and whose deliveries were not checked. It is for a report
-    /// after [`Producer::flush`] or [`Producer::close`], because these errors would otherwise go unnoticed. With
-    /// `abandoned` only records whose deliveries no longer exist.
-    pub fn take_unseen(&self, abandoned: bool) -> Option<Unseen> {
-        self.accumulator.take_unseen(abandoned)
+    /// Locks the failures that have not been logged yet, so that the caller can report them early.
+    pub fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.accumulator.failures.lock()
     }
 
     /// Accepts no more records, sends the accepted ones for up to `timeout`, and fails the rest.

@@ -1,7 +1,7 @@
 //! The unsent batches of one partition. The accumulator appends records to them, and the sender takes them.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ pub struct PartitionQueue {
     pub(crate) slot: OnceLock<usize>,
     /// Whether the topic was created again without this partition.
     pub(super) is_deleted: AtomicBool,
+    /// The size for a batch that directly follows a full batch, or 0 for `batch.size`. The sender sets it.
+    pub(super) busy_batch_size: AtomicUsize,
     ratio: Arc<Ratio>,
 }
 
@@ -72,8 +74,8 @@ impl Ratio {
 
 impl PartitionQueue {
     pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<Ratio>) -> PartitionQueue {
-        let (inner, slot, is_deleted) = Default::default();
-        PartitionQueue { topic, partition, inner, slot, is_deleted, ratio }
+        let (inner, slot, is_deleted, busy_batch_size) = Default::default();
+        PartitionQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is

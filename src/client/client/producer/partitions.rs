@@ -15,7 +15,7 @@
 //! the same connection, so that the batches of a partition arrive in order.
 //!
 //! Rules
-//!   - A partition without a leader waits, and asks for new metadata. If its topic was created again without it, its
+//!   - A partition without a leader waits, and asks for new metadata. If its topic was recreated without it, its
 //!     batches fail.
 //!   - An idempotent producer has one id for all partitions. If a partition needs a new epoch, the producer raises its own;
 //!     the other partitions follow when all their numbered batches are done.
@@ -71,7 +71,7 @@ pub(crate) struct Done {
 #[derive(Default)]
 pub(crate) struct Results {
     pub(crate) done: Vec<Done>,
-    /// Batches that were too large, and their parts.
+    /// Batches that were split, and their parts.
     pub(crate) split: Vec<(Arc<BatchDelivery>, Vec<Arc<BatchDelivery>>)>,
     /// Batches whose records were moved into an earlier one, with their memory.
     pub(crate) joined: Vec<Arc<BatchDelivery>>,
@@ -242,6 +242,7 @@ impl Partitions {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
+        self.all.iter_mut().for_each(Partition::set_aside_behind_hole);
         let ended: Vec<usize> = (0..self.all.len()).filter(|slot| self.all[*slot].needs_epoch()).collect();
         self.has_gaps = self.all.iter().any(Partition::has_gap);
         let Some(mut identity) = self.identity else {
@@ -262,7 +263,7 @@ impl Partitions {
         }
         for slot in ended {
             for (ready, error) in self.all[slot].restart(identity) {
-                self.fail_uncertain(ready, error);
+                self.fail_refused(ready, error);
             }
             self.activate(slot);
         }
@@ -333,7 +334,7 @@ impl Partitions {
         }
         self.results.wants_metadata = true;
         if partition.queue.is_deleted.load(Ordering::Acquire) {
-            let advice = Some("the topic was created again without this partition: send the record again");
+            let advice = Some("the topic was recreated without this partition: send the record again");
             let error = ClientError::with_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, partition.name(), advice);
             return self.fail_older(slot, Duration::MAX, &error, false);
         }

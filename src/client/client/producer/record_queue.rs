@@ -9,7 +9,7 @@
 //! The size of all queued records together is limited to `buffer.memory` as well. Beyond that a record is refused at
 //! once, because the caller sends without ever waiting.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -159,6 +159,16 @@ impl RecordQueue {
         self.emptied.notify_waiters();
     }
 
+    /// Returns the number of records without a result by topic, including the queued records.
+    pub fn pending_records(&self) -> BTreeMap<String, usize> {
+        let mut pending = self.producer.accumulator.pending_records();
+        for (topic, line) in &self.lines.lock().by_topic {
+            // The task that drains a line holds one more record.
+            *pending.entry(topic.clone()).or_default() += line.len() + 1;
+        }
+        pending
+    }
+
     /// Returns once no record is queued.
     pub async fn empty(&self) {
         loop {
@@ -186,5 +196,7 @@ impl RecordQueue {
         }
         self.producer.close(deadline.saturating_sub(clock.monotonic())).await;
         self.ended.send_replace(true);
+        // The queued records must have failed before the caller reports the failures.
+        self.empty().await;
     }
 }

@@ -21,10 +21,10 @@ use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::Accumulator;
-use super::batch_size;
 use super::machine::{Machine, Outgoing};
 use super::partitions::Sent;
 use super::transaction::Response;
+use super::{batch_size, failures};
 use crate::{ClientError, Result};
 use brokers::Brokers;
 
@@ -161,12 +161,24 @@ impl Sender {
         }
         let wake_at = self.machine.wake_at(now);
         self.note_news();
-        [wake_at, self.brokers.take_wake_at(), self.refresh(now)].into_iter().flatten().min()
+        let next_report = self.log_failures(now);
+        let next_warning = self.brokers.warn_if_silent(now);
+        [wake_at, self.brokers.take_wake_at(), self.refresh(now), next_report, next_warning].into_iter().flatten().min()
+    }
+
+    /// Logs the unobserved failures that are due, and returns the time of the next report.
+    fn log_failures(&self, now: Duration) -> Option<Duration> {
+        let mut pending = self.accumulator.failures.lock();
+        let report = pending.take_due(now);
+        let due_at = pending.due_at();
+        drop(pending);
+        failures::log(report);
+        due_at
     }
 
     fn send(&mut self, now: Duration, outgoing: Outgoing) {
         let node = outgoing.node;
-        self.brokers.sent(node);
+        self.brokers.sent(node, now);
         let posted = self.post(&outgoing);
         let sent = outgoing.sent;
         match posted {
@@ -237,7 +249,7 @@ impl Sender {
     }
 
     fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
-        self.brokers.answered(node);
+        self.brokers.answered(&self.network, node, now, answer.as_ref().err());
         let is_doubtful = match &answer {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
@@ -320,7 +332,12 @@ async fn identify(
     request: &InitProducerIdRequest,
     topics: &[Arc<str>],
 ) -> Result<InitProducerIdResponse> {
+    const SUBJECT: &str = "InitProducerId";
     let response = network.call_any(request).await?;
+    match response.error_code {
+        code if code.retriable() => network.note_trouble(SUBJECT, &ClientError::kafka(code, SUBJECT)),
+        _ => network.troubles().passed(SUBJECT),
+    }
     match response.error_code {
         // Brokers give an id to everyone who may write to any topic.
         ErrorCode::CLUSTER_AUTHORIZATION_FAILED => Err(ClientError::may_not_write(network.user(), topics)),

@@ -43,7 +43,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
-use strandline_protocol::Str;
+use strandline_protocol::{ErrorCode, Str};
 
 use super::partitions::partition::Identity;
 use crate::{ClientError, Result};
@@ -358,11 +358,16 @@ impl Transaction {
     /// Handles a record that was not written: the transaction can only be aborted. `was_sent` says whether a broker may
     /// have it. Returns the error, with the reason if the transaction knows it.
     pub(crate) fn record_failed(&mut self, error: ClientError, was_sent: bool, now: Duration) -> ClientError {
-        let error = self.explained(error, now);
+        // Batches in flight behind a rejected batch are out of sequence, which is only a symptom.
+        let is_symptom = error.code() == Some(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+        let error = match self.failure() {
+            Some(cause) if is_symptom => cause,
+            _ => self.explained(error, now),
+        };
         if matches!(self.phase, Phase::Open) {
             self.current.has_strays |= was_sent;
             self.current.is_failed_by_record |= self.current.failure.is_none();
-            self.fail(error.clone());
+            self.fail(error.root_cause().clone());
         }
         error
     }

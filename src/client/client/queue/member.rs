@@ -162,7 +162,7 @@ impl Inner {
         match response.error_code {
             ErrorCode::NONE => {}
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID if member.epoch != 0 => {
-                tracing::info!("group {} has removed this member: it joins again", self.config.group_id);
+                tracing::info!("group {} has removed this member; rejoining", self.config.group_id);
                 member.epoch = 0;
                 return Ok(());
             }

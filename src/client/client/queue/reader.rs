@@ -220,12 +220,19 @@ impl Inner {
             let Some(known) = view.topics.values().find(|known| known.id == topic.topic_id) else { continue };
             for partition in topic.partitions {
                 let id = (topic.topic_id, partition.partition_index);
+                let subject = format!("share fetch from {}-{}", known.name, partition.partition_index);
                 match partition.error_code {
-                    ErrorCode::NONE => has_records |= self.locked(node, id, &known.name, &partition, lock),
+                    ErrorCode::NONE => {
+                        self.network.troubles().passed(&subject);
+                        has_records |= self.locked(node, id, &known.name, &partition, lock);
+                    }
                     ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
                         return Err(ClientError::kafka(partition.error_code, format!("topic {}", known.name)));
                     }
-                    _ => self.moved(&known.name, &partition, &response.node_endpoints),
+                    code => {
+                        self.network.note_trouble(&subject, &ClientError::kafka(code, subject.as_str()));
+                        self.moved(&known.name, &partition, &response.node_endpoints);
+                    }
                 }
             }
         }
@@ -254,7 +261,7 @@ impl Inner {
             state.locks.decide_all(id, range, Kind::Gap);
         }
         for (first, last, error) in found.damaged {
-            tracing::error!("{place} has a damaged batch, and the group gives up offsets {first} to {last}: {error}");
+            tracing::error!("{place} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
             state.locks.decide_all(id, (first, last), Kind::Reject);
         }
         let has_records = !found.jobs.is_empty();
@@ -319,7 +326,7 @@ impl Inner {
                     state.counts.late += jobs;
                     let (index, first, last) = (report.partition.1, report.first, report.last);
                     tracing::warn!(
-                        "group {}: the broker did not confirm the decision about jobs {first} to {last} of partition \
+                        "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
                          {index}, so they may run again if their topic still exists: {code}",
                         self.config.group_id
                     );

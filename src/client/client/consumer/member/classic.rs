@@ -240,7 +240,7 @@ impl ClassicMember {
         let assignor = response.protocol_name.as_deref().and_then(Assignor::from_name);
         let Some(assignor) = assignor.filter(|assignor| self.common.settings.assignors.contains(assignor)) else {
             let name = response.protocol_name.as_deref().unwrap_or_default();
-            let text = format!("group {group} uses the assignor {name:?}, which this consumer does not have");
+            let text = format!("group {group} uses the assignor {name:?}, which this consumer does not support");
             return self.fail(ClientError::invalid(text));
         };
         let leads = response.leader == response.member_id;

@@ -4,26 +4,27 @@
 //! |---|---|
 //! | no error, or a duplicate | is written |
 //! | too large, and it has several records | is split |
+//! | some records are invalid | loses those records and is resent, if that is safe; otherwise, and in a transaction, it fails |
+//! | out of sequence because invalid records were removed | is resent under the next epoch |
 //! | out of sequence, and an older batch is open | is repeated after the older one |
 //! | out of sequence otherwise | is put aside; in a transaction it fails |
 //! | a temporary error, or none in time | is repeated, if `delivery.timeout.ms` and `retries` allow it |
 //! | anything else | fails |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::Timestamp;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
-use strandline_record::BatchOptions;
+use strandline_record::{BatchOptions, Codec};
 
-use super::super::delivery::Outcome;
+use super::super::delivery::{Culprits, Cut, Outcome};
 use super::partition::Ready;
 use super::{Done, Partitions, Sent};
 use crate::{ClientError, Result};
-
-/// The records that caused an error, each with its own message.
-type Culprits = Arc<[(u32, ClientError)]>;
 
 impl Partitions {
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
@@ -31,7 +32,7 @@ impl Partitions {
         for Sent { slot, at, ready, .. } in &sent {
             self.all[*slot].landed(ready);
             if let Ok(response) = &answer {
-                self.note_pace(*slot, now.saturating_sub(*at), response.throttle_time_ms > 0);
+                self.note_pace(*slot, ready, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }
         }
         for Sent { slot, topic_id, ready, .. } in sent {
@@ -42,7 +43,7 @@ impl Partitions {
                 }
                 Ok(response) => response,
                 Err(error) => {
-                    self.unwritten(now, slot, ready, error.clone(), Arc::new([]));
+                    self.unwritten(now, slot, ready, error.clone());
                     continue;
                 }
             };
@@ -58,20 +59,27 @@ impl Partitions {
                 None => {
                     let context = format!("{}: no answer", self.all[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
-                    self.unwritten(now, slot, ready, error, Arc::new([]));
+                    self.unwritten(now, slot, ready, error);
                 }
             }
         }
     }
 
-    /// Decides by the time of an answer whether the next batches are joined.
-    fn note_pace(&mut self, slot: usize, took: Duration, is_throttled: bool) {
+    /// Decides by the time of an answer how large the next batches may be.
+    fn note_pace(&mut self, slot: usize, ready: &Ready, took: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
         }
+        let memory_share = self.config.buffer_memory / 4 / self.all.len();
         let partition = &mut self.all[slot];
         partition.joining.answered(took, is_throttled);
-        if partition.joining.lacks_limit() && partition.queue.has_backlog() {
+        // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records anyway.
+        let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
+        if may_enlarge && ready.count > 1 && ready.bytes.len() > self.config.batch_size / 2 {
+            partition.joining.count_full_batch();
+        }
+        partition.queue.busy_batch_size.store(partition.joining.busy_size().min(memory_share), Ordering::Relaxed);
+        if partition.joining.lacks_limit(|| partition.queue.has_backlog()) {
             let topic = partition.queue.topic.clone();
             self.set_largest_batch(&topic, 0);
             self.results.wants_limits.push(topic);
@@ -87,28 +95,62 @@ impl Partitions {
             return self.written(slot, ready, base_offset, append_time);
         }
         if code == ErrorCode::MESSAGE_TOO_LARGE && ready.count > 1 {
-            return self.split(slot, ready);
+            let half = Cut::Before(ready.count.unsigned_abs() / 2);
+            for part in self.split(slot, ready, half).into_iter().flatten() {
+                self.all[slot].repeat(part);
+            }
+            return;
         }
         let context: Arc<str> = format!("produce to {}", self.all[slot].name()).into();
-        let culprits = result.record_errors.iter().map(|culprit| {
-            let message = culprit.batch_index_error_message.as_deref().or(result.error_message.as_deref());
-            (culprit.batch_index as u32, ClientError::with_message(code, context.clone(), message))
-        });
-        let culprits: Culprits = culprits.collect();
-        let message = match culprits.is_empty() {
-            true => result.error_message.as_deref(),
-            false => Some("another record of the same batch was refused"),
+        let mut culprits = BTreeMap::new();
+        for culprit in &result.record_errors {
+            if (0..ready.count).contains(&culprit.batch_index) {
+                let message = culprit.batch_index_error_message.as_deref().or(result.error_message.as_deref());
+                culprits.insert(
+                    culprit.batch_index.unsigned_abs(),
+                    ClientError::with_message(code, context.clone(), message),
+                );
+            }
+        }
+        let error = match culprits.values().next() {
+            Some(first) => first.clone(),
+            None => ClientError::with_message(code, context, result.error_message.as_deref()),
         };
-        self.unwritten(now, slot, ready, ClientError::with_message(code, context, message), culprits);
+        if culprits.is_empty() || leaves_open(&error) {
+            self.unwritten(now, slot, ready, error);
+        } else {
+            self.remove_invalid(slot, ready, error.collateral(), culprits.into_iter().collect());
+        }
+    }
+
+    /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with `collateral`.
+    fn remove_invalid(&mut self, slot: usize, ready: Ready, collateral: ClientError, culprits: Culprits) {
+        if self.config.transactional.is_some() || !self.all[slot].can_resend(&ready) {
+            let error = if ready.may_be_written { uncertain(&collateral) } else { collateral };
+            return self.give_up(slot, ready, error, culprits);
+        }
+        self.all[slot].note_hole(&ready, collateral.clone());
+        if culprits.len() == ready.count as usize {
+            return self.give_up(slot, ready, collateral, culprits);
+        }
+        let (indexes, errors): (Vec<_>, Vec<_>) = culprits.iter().cloned().unzip();
+        if let Some([invalid, valid]) = self.split(slot, ready, Cut::Indexes(indexes)) {
+            self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
+            self.resend(slot, valid);
+        }
+    }
+
+    /// Queues a batch that was rejected because of other records. This needs no backoff and does not count as a retry.
+    fn resend(&mut self, slot: usize, mut ready: Ready) {
+        ready.attempts = ready.attempts.saturating_sub(1);
+        self.all[slot].repeat(ready);
     }
 
     fn written(&mut self, slot: usize, ready: Ready, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         for ((older, error), is_written) in self.all[slot].written(&ready, base_offset) {
-            match (is_written, older.may_be_written) {
-                (true, _) => self.results.written(older, None, None),
-                (false, true) => self.fail_uncertain(older, error),
-                // Each attempt was refused, so the log continues without it.
-                (false, false) => self.results.fail(older.delivery, older.reserved, error, true),
+            match is_written {
+                true => self.results.written(older, None, None),
+                false => self.fail_refused(older, error),
             }
         }
         let partition = &mut self.all[slot];
@@ -118,30 +160,40 @@ impl Partitions {
         self.results.written(ready, base_offset, append_time);
     }
 
-    fn split(&mut self, slot: usize, ready: Ready) {
+    /// Splits a batch in two, or fails it if the parts cannot be built.
+    fn split(&mut self, slot: usize, ready: Ready, cut: Cut) -> Option<[Ready; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
             ..BatchOptions::default()
         };
-        let whole = ready.delivery.clone();
-        match self.all[slot].split(ready, options) {
-            Ok(parts) => self.results.split.push((whole, parts)),
-            Err(failed) => {
-                let (ready, cause) = *failed;
+        match ready.split(cut, options) {
+            Ok(parts) => {
+                let deliveries = parts.iter().map(|part| part.delivery.clone()).collect();
+                self.results.split.push((ready.delivery, deliveries));
+                Some(parts)
+            }
+            Err(cause) => {
                 let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
                 self.give_up(slot, ready, error, Arc::new([]));
+                None
             }
         }
     }
 
     /// Handles an error: repeats the batch if that may help and there is time, and fails it otherwise.
-    fn unwritten(&mut self, now: Duration, slot: usize, mut ready: Ready, error: ClientError, culprits: Culprits) {
+    fn unwritten(&mut self, now: Duration, slot: usize, mut ready: Ready, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
         ready.may_be_written |= leaves_open(&error);
         let in_time = now < self.expires_at(ready.created);
         let partition = &mut self.all[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
+        if is_out_of_sequence && let Some(cause) = partition.hole_before(&ready) {
+            if !ready.may_be_written {
+                return self.resend(slot, ready);
+            }
+            error = cause.clone();
+        }
         let is_oldest = partition.is_oldest(&ready);
         let may_repeat = match is_out_of_sequence {
             // Only the coordinator can raise the epoch of a transactional producer.
@@ -150,7 +202,7 @@ impl Partitions {
         };
         let has_attempts = i64::from(ready.attempts) <= i64::from(self.config.retries);
         if !may_repeat || !in_time || !has_attempts {
-            return self.give_up(slot, ready, error, culprits);
+            return self.give_up(slot, ready, error, Arc::new([]));
         }
         tracing::debug!(%error, attempts = ready.attempts, "a batch was not written");
         if error.code().is_some() {
@@ -173,12 +225,24 @@ impl Partitions {
         self.results.done.push(Done { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
     }
 
-    /// Fails a batch that was refused last, after an attempt without an answer.
-    pub(super) fn fail_uncertain(&mut self, ready: Ready, mut error: ClientError) {
-        if let ClientError::Kafka { message, .. } = &mut error {
-            *message = Some("an earlier attempt had no answer, so the log may have the records".into());
-        }
+    /// Fails a batch that was set aside and cannot be renumbered.
+    pub(super) fn fail_refused(&mut self, ready: Ready, error: ClientError) {
+        let error = if ready.may_be_written { uncertain(&error) } else { error };
         self.results.fail(ready.delivery, ready.reserved, error, true);
+    }
+}
+
+/// Adds to an error that an earlier attempt may have succeeded.
+fn uncertain(error: &ClientError) -> ClientError {
+    match error {
+        ClientError::Collateral(cause) => uncertain(cause).collateral(),
+        ClientError::Kafka { code, context, message } => {
+            let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
+            let message =
+                format!("{reason}; the outcome of an earlier attempt is unknown, so the log may have the records");
+            ClientError::with_message(*code, context.clone(), Some(&message))
+        }
+        other => other.clone(),
     }
 }
 

@@ -25,6 +25,13 @@
 //!   - If all are refused, the producer continues with a new epoch, whose numbers begin at 0. A refused batch is numbered
 //!     again only if every attempt was refused. After an attempt without an answer, a copy may still arrive, so the batch
 //!     fails.
+//!
+//! Rules for a batch in which the broker has identified invalid records
+//!   - The valid records replace the batch, but only if every attempt was rejected. Otherwise they could be duplicated.
+//!   - With idempotence, the removed records leave a hole in the sequence, so the broker rejects all newer batches too. The
+//!     valid records and those batches are renumbered under a new epoch. A sequence number is never reused within an epoch,
+//!     because the broker could mistake the batch for a duplicate.
+//!   - Without idempotence, nothing holds newer batches back. The valid records are resent only if no newer batch was sent.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,7 +44,7 @@ use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerS
 
 use super::joining::Joining;
 use crate::ClientError;
-use crate::producer::delivery::BatchDelivery;
+use crate::producer::delivery::{BatchDelivery, Cut};
 use crate::producer::partition_queue::{PartitionQueue, Waiting};
 
 /// The id and epoch of a producer.
@@ -108,6 +115,10 @@ pub(crate) struct Partition {
     newest: Option<(Order, Option<Offset>)>,
     /// The newest numbered batch that has failed, unless a newer one is written.
     gap: Option<Order>,
+    /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
+    hole: Option<(Order, ClientError)>,
+    /// The newest batch that was ever sent.
+    last_sent: Order,
 }
 
 /// What the next batch depends on, beside the partition.
@@ -158,6 +169,8 @@ impl Partition {
             is_known: false,
             newest: None,
             gap: None,
+            hole: None,
+            last_sent: (0, 0),
         }
     }
 
@@ -178,7 +191,7 @@ impl Partition {
 
     /// Returns whether its next number may not be the one that the broker expects.
     pub(super) fn has_gap(&self) -> bool {
-        self.gap.is_some() || !self.refused.is_empty()
+        self.gap.is_some() || self.hole.is_some() || !self.refused.is_empty()
     }
 
     /// Returns the identity of its last numbered batch.
@@ -202,6 +215,7 @@ impl Partition {
             }
             if let Some(mut ready) = self.again.pop_front() {
                 ready.attempts += 1;
+                self.last_sent = self.last_sent.max(ready.order);
                 self.in_flight.insert(ready.order);
                 return Next::Batch(ready);
             }
@@ -251,6 +265,7 @@ impl Partition {
         self.queue.note_ratio(uncompressed, bytes.len());
         let order = (self.next_order, 0);
         self.next_order += 1;
+        self.last_sent = order;
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
         let (attempts, may_be_written) = (1, false);
@@ -321,12 +336,14 @@ impl Partition {
     }
 
     /// Continues under another identity, when no batch is sent any more. Numbers the refused batches again, and returns
-    /// those that may be in the log.
+    /// those that may be in the log or that a newer batch has overtaken.
     pub(super) fn restart(&mut self, identity: Identity) -> Vec<Refused> {
         debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
         (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
-        let (uncertain, absent): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.refused).into_iter().partition(|(ready, _)| ready.may_be_written);
+        self.hole = None;
+        let newest = self.newest.map(|(order, _)| order);
+        let must_fail = |(ready, _): &Refused| ready.may_be_written || Some(ready.order) < newest;
+        let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
         for (mut ready, _) in absent {
             // The bytes were built here, so they are a valid batch.
             if let Ok(batch) = Batch::parse(&ready.bytes) {
@@ -336,7 +353,7 @@ impl Partition {
             self.next_sequence = increment_sequence(self.next_sequence, ready.count);
             self.again.push_back(ready);
         }
-        uncertain
+        failed
     }
 
     /// Takes the batches that were sent, are not in flight, and were created before `oldest`.
@@ -359,51 +376,72 @@ impl Partition {
         refused.into_iter().chain(again).chain(self.queue.oldest()).min()
     }
 
-    /// Splits a batch of several records that is too large for the broker into two, which are sent in its place and
-    /// share its sequence numbers.
-    pub(super) fn split(
-        &mut self,
-        ready: Ready,
-        options: BatchOptions,
-    ) -> Result<Vec<Arc<BatchDelivery>>, Box<(Ready, BatchError)>> {
-        let half = ready.count / 2;
-        let halves = match rebuild(&ready, half, options) {
-            Ok(halves) => halves,
-            Err(error) => return Err(Box::new((ready, error))),
-        };
-        let parts = ready.delivery.split(&[0, half as u32]);
-        let mut reserved = ready.reserved;
-        let mut base_sequence = ready.base_sequence;
-        for (index, (bytes, delivery)) in halves.into_iter().zip(&parts).enumerate() {
-            let count = if index == 0 { half } else { ready.count - half };
-            let order = (ready.order.0, ready.order.1 + (index as i32 * half) as u32);
-            let (delivery, reserved) = (delivery.clone(), std::mem::take(&mut reserved));
-            self.repeat(Ready { delivery, bytes, count, reserved, order, base_sequence, ..ready });
-            base_sequence = increment_sequence(base_sequence, count);
+    /// Returns whether the valid records of a rejected batch can be resent without duplicating or reordering them.
+    pub(super) fn can_resend(&self, ready: &Ready) -> bool {
+        !ready.may_be_written && (ready.is_numbered() || ready.order == self.last_sent)
+    }
+
+    /// Notes that the log will never contain the sequence numbers of this batch.
+    pub(super) fn note_hole(&mut self, ready: &Ready, error: ClientError) {
+        if ready.is_numbered() && self.hole_before(ready).is_none() {
+            self.hole = Some((ready.order, error));
         }
-        Ok(parts)
+    }
+
+    /// Returns the reason for a hole in the sequence at or before this batch.
+    pub(super) fn hole_before(&self, ready: &Ready) -> Option<&ClientError> {
+        let (order, error) = self.hole.as_ref()?;
+        (*order <= ready.order).then_some(error)
+    }
+
+    /// Sets aside the batches behind a hole for the next epoch. Call this before [`Partition::next`]: a broker that does not
+    /// know the producer would accept them out of order.
+    pub(super) fn set_aside_behind_hole(&mut self) {
+        while let Some(first) = self.again.front()
+            && !first.may_be_written
+            && self.in_flight.first().is_none_or(|oldest| *oldest > first.order)
+            && let Some(error) = self.hole_before(first).cloned()
+            && let Some(ready) = self.again.pop_front()
+        {
+            self.refused.push((ready, error));
+        }
     }
 }
 
-fn rebuild(ready: &Ready, half: i32, options: BatchOptions) -> Result<Vec<Bytes>, BatchError> {
-    let batch = Batch::parse(&ready.bytes)?;
-    // It was built here, so it has the appended records.
-    let body = batch.body(i32::MAX as usize)?;
-    let mut records = body.iter();
-    let mut halves = Vec::new();
-    let mut base_sequence = ready.base_sequence;
-    for count in [half, ready.count - half] {
-        let producer = match ready.identity {
-            Some(Identity { id, epoch }) => ProducerState { id, epoch, base_sequence },
-            None => ProducerState::NONE,
-        };
-        let mut builder = BatchBuilder::new(BatchOptions { producer, ..options });
-        for record in records.by_ref().take(count as usize) {
+impl Ready {
+    /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The second part
+    /// takes over the reserved memory.
+    pub(super) fn split(&self, cut: Cut, options: BatchOptions) -> Result<[Ready; 2], BatchError> {
+        let first_count = cut.count() as i32;
+        let counts = [first_count, self.count - first_count];
+        let sequences = [self.base_sequence, increment_sequence(self.base_sequence, first_count)];
+        let mut builders = sequences.map(|base_sequence| {
+            let producer = match self.identity {
+                Some(Identity { id, epoch }) => ProducerState { id, epoch, base_sequence },
+                None => ProducerState::NONE,
+            };
+            BatchBuilder::new(BatchOptions { producer, ..options })
+        });
+        let batch = Batch::parse(&self.bytes)?;
+        // This producer built the batch, so its size needs no limit.
+        let body = batch.body(i32::MAX as usize)?;
+        for (index, record) in (0..).zip(body.iter()) {
             let record = record?;
-            builder.append(record.timestamp, record.key, record.value, record.headers);
+            let (part, _) = cut.locate(index);
+            builders[part].append(record.timestamp, record.key, record.value, record.headers);
         }
-        halves.push(builder.build()?);
-        base_sequence = increment_sequence(base_sequence, count);
+        let [first, second] = builders;
+        let bytes = [first.build()?, second.build()?];
+        let orders = [self.order, (self.order.0, self.order.1 + cut.count())];
+        let deliveries = self.delivery.split(cut);
+        Ok([0, 1].map(|part| Ready {
+            delivery: deliveries[part].clone(),
+            bytes: bytes[part].clone(),
+            count: counts[part],
+            reserved: [0, self.reserved][part],
+            order: orders[part],
+            base_sequence: sequences[part],
+            ..*self
+        }))
     }
-    Ok(halves)
 }

@@ -1,5 +1,6 @@
 //! The partitions against a broker that checks sequence numbers as Kafka's does.
 
+mod invalid;
 mod log;
 
 use strandline_common::clock::{Clock, ManualClock};
@@ -7,7 +8,9 @@ use strandline_config::Scope;
 use strandline_connection::testing::{metadata, values};
 use strandline_network::config::ProducerConfig;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseTopic};
-use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
+use strandline_protocol::messages::produce::{
+    BatchIndexAndErrorMessage, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+};
 use strandline_record::Batch;
 
 use super::*;
@@ -83,7 +86,21 @@ impl Bench {
 
     fn answer(&mut self, sent: Vec<Sent>, result: std::result::Result<i64, ErrorCode>) {
         let (error_code, base_offset) = result.map_or_else(|code| (code, -1), |offset| (ErrorCode::NONE, offset));
-        let partition = PartitionProduceResponse { error_code, base_offset, ..Default::default() };
+        self.respond(sent, PartitionProduceResponse { error_code, base_offset, ..Default::default() });
+    }
+
+    /// Rejects a batch because of the records at these indexes.
+    fn reject(&mut self, sent: Vec<Sent>, indexes: &[i32]) {
+        let culprit = |index: &i32| BatchIndexAndErrorMessage {
+            batch_index: *index,
+            batch_index_error_message: Some("no key".into()),
+        };
+        let record_errors = indexes.iter().map(culprit).collect();
+        let error_code = ErrorCode::INVALID_RECORD;
+        self.respond(sent, PartitionProduceResponse { error_code, record_errors, ..Default::default() });
+    }
+
+    fn respond(&mut self, sent: Vec<Sent>, partition: PartitionProduceResponse) {
         let topic =
             TopicProduceResponse { name: "t".into(), partition_responses: vec![partition], ..Default::default() };
         let response = ProduceResponse { responses: vec![topic], ..Default::default() };
@@ -375,6 +392,37 @@ fn only_batches_that_were_not_sent_are_dropped_before_an_old_transaction_ends() 
 #[test]
 fn no_record_is_lost_doubled_or_out_of_order_whatever_happens() {
     for seed in 0..150 {
-        log::run(seed);
+        log::run(seed, log::Scenario::Faults);
+    }
+}
+
+#[test]
+fn invalid_records_fail_alone() {
+    for seed in 0..150 {
+        log::run(seed, log::Scenario::InvalidRecords);
+    }
+}
+
+#[test]
+fn invalid_records_and_faults_cause_no_loss_duplication_or_reordering() {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 500) {
+        log::run(seed, log::Scenario::Both);
+    }
+}
+
+#[test]
+fn batches_of_a_busy_partition_grow_unless_their_size_is_set() {
+    for (may_grow, expected) in [(true, 119), (false, 16)] {
+        let mut bench = Bench::new(&[("batch.size", "16384"), ("linger.ms", "5")]);
+        bench.partitions.config.may_grow = may_grow;
+        let mut largest = 0;
+        for number in 0..1500 {
+            bench.send(&format!("{number:1000}"));
+            for sent in bench.all() {
+                largest = largest.max(sent[0].ready.bytes.len());
+                bench.answer(sent, Ok(0));
+            }
+        }
+        assert_eq!(largest / 1000, expected);
     }
 }

@@ -9,6 +9,9 @@ use strandline_network::config::{Backoff, ProducerConfig};
 
 use crate::ClientError;
 
+/// How long a broker may leave all produce requests unanswered before a warning is logged.
+const SILENCE: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 struct Broker {
     in_flight: usize,
@@ -20,6 +23,10 @@ struct Broker {
     not_before: Duration,
     /// Why there is no connection.
     trouble: Option<ClientError>,
+    /// When to warn that the broker does not respond, on the monotonic clock.
+    warn_at: Option<Duration>,
+    /// Whether the last request ended without a response.
+    is_failing: bool,
 }
 
 pub(super) struct Brokers {
@@ -81,12 +88,38 @@ impl Brokers {
         }
     }
 
-    pub(super) fn sent(&mut self, node: NodeId) {
-        self.all.entry(node).or_default().in_flight += 1;
+    pub(super) fn sent(&mut self, node: NodeId, now: Duration) {
+        let broker = self.all.entry(node).or_default();
+        if broker.in_flight == 0 {
+            broker.warn_at = Some(now + SILENCE);
+        }
+        broker.in_flight += 1;
     }
 
-    pub(super) fn answered(&mut self, node: NodeId) {
-        self.all.entry(node).or_default().in_flight -= 1;
+    /// Notes that a request has ended. `error` is set if there was no response.
+    pub(super) fn answered(&mut self, network: &Network, node: NodeId, now: Duration, error: Option<&ClientError>) {
+        let broker = self.all.entry(node).or_default();
+        broker.in_flight -= 1;
+        broker.warn_at = (broker.in_flight > 0).then(|| now + SILENCE);
+        // A broker may accept every connection and then drop it, which the connection pool does not report.
+        let subject = || format!("producing to broker {node}");
+        match error {
+            Some(error) => network.note_trouble(&subject(), error),
+            None if broker.is_failing => network.troubles().passed(&subject()),
+            None => {}
+        }
+        broker.is_failing = error.is_some();
+    }
+
+    /// Warns about brokers that have stopped responding, and returns when to check again.
+    pub(super) fn warn_if_silent(&mut self, now: Duration) -> Option<Duration> {
+        for (node, broker) in &mut self.all {
+            if broker.warn_at.take_if(|at| *at <= now).is_some() {
+                let seconds = SILENCE.as_secs();
+                tracing::warn!("the producer has been waiting {seconds} s for broker {node} to acknowledge records");
+            }
+        }
+        self.all.values().filter_map(|broker| broker.warn_at).min()
     }
 
     /// Returns why there is no connection to a broker.

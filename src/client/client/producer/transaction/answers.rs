@@ -291,12 +291,17 @@ fn has_ended(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::INVALID_TXN_STATE) || is_forgotten(error)
 }
 
-/// Returns the error of the other records of a failed transaction. If one record was at fault, it says that they were not.
-pub(super) fn for_other_records(mut error: ClientError) -> ClientError {
-    if let ClientError::Invalid(text) | ClientError::Kafka { code: ErrorCode::MESSAGE_TOO_LARGE, context: text, .. } =
-        &mut error
-    {
-        *text = format!("another record of the transaction was refused: {text}").into();
+/// Returns the error for the remaining records of a failed transaction, which is collateral if one record was at fault.
+pub(super) fn for_other_records(error: ClientError) -> ClientError {
+    const RECORD_ERRORS: [ErrorCode; 4] = [
+        ErrorCode::MESSAGE_TOO_LARGE,
+        ErrorCode::RECORD_LIST_TOO_LARGE,
+        ErrorCode::INVALID_RECORD,
+        ErrorCode::INVALID_TIMESTAMP,
+    ];
+    match &error {
+        ClientError::Invalid(_) => error.collateral(),
+        ClientError::Kafka { code, .. } if RECORD_ERRORS.contains(code) => error.collateral(),
+        _ => error,
     }
-    error
 }

@@ -1,7 +1,7 @@
 //! A simulated partition: its log, its leaders, and connections that break. Records that were reported as written must be
 //! in the log once, and all records of the log are in order, also those that were reported as failed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use strandline_record::batch::increment_sequence;
 
@@ -10,6 +10,17 @@ use super::*;
 /// Brokers remember as many batches of a producer.
 const REMEMBERED: usize = 5;
 const STEPS: usize = 400;
+
+/// What goes wrong in a run.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Scenario {
+    /// Elections, restarts, lost responses and late requests.
+    Faults,
+    /// Invalid records, oversized batches and retriable rejections. Every valid record must be written.
+    InvalidRecords,
+    /// All of these. A record may also become invalid between two attempts, as when its timestamp gets too old.
+    Both,
+}
 
 /// A batch in the log.
 struct Entry {
@@ -25,6 +36,15 @@ struct Message {
     sent: Option<Vec<Sent>>,
 }
 
+impl Message {
+    fn values(&self) -> Vec<usize> {
+        let batch = Batch::parse(&self.batch).unwrap();
+        let body = batch.body(1 << 20).unwrap();
+        let value = |value: &[u8]| std::str::from_utf8(value).unwrap().parse().unwrap();
+        body.iter().map(|record| value(record.unwrap().value.unwrap())).collect()
+    }
+}
+
 struct Simulation {
     bench: Bench,
     jitter: Jitter,
@@ -38,12 +58,17 @@ struct Simulation {
     messages: VecDeque<Message>,
     late: VecDeque<Message>,
     deliveries: Vec<Delivery>,
+    scenario: Scenario,
+    /// The values that the broker rejects.
+    invalid: BTreeSet<usize>,
 }
 
 /// Runs a seed.
-pub(super) fn run(seed: u64) {
+pub(super) fn run(seed: u64, scenario: Scenario) {
+    let timeout = if scenario == Scenario::InvalidRecords { "600000" } else { "3000" };
+    let batch_size = if scenario == Scenario::Faults { "120" } else { "150" };
     let mut simulation = Simulation {
-        bench: Bench::new(&[("batch.size", "120"), ("delivery.timeout.ms", "3000")]),
+        bench: Bench::new(&[("batch.size", batch_size), ("delivery.timeout.ms", timeout)]),
         jitter: Jitter::new(seed),
         log: Vec::new(),
         replicated: 0,
@@ -52,6 +77,8 @@ pub(super) fn run(seed: u64) {
         messages: VecDeque::new(),
         late: VecDeque::new(),
         deliveries: Vec::new(),
+        scenario,
+        invalid: BTreeSet::new(),
     };
     for _ in 0..STEPS {
         simulation.step();
@@ -71,9 +98,14 @@ impl Simulation {
     fn step(&mut self) {
         match self.one_of(100) {
             0..30 => {
+                if self.scenario != Scenario::Faults && self.one_of(8) == 0 {
+                    let age = if self.scenario == Scenario::Both { self.one_of(8) } else { 0 };
+                    self.invalid.insert(self.deliveries.len().saturating_sub(age));
+                }
                 let value = self.deliveries.len().to_string();
                 self.deliveries.push(self.bench.send(&value));
             }
+            30..42 if self.scenario == Scenario::InvalidRecords => {}
             30..32 => self.elect(),
             32..34 => self.remembered = 1,
             34..37 => self.break_connection(),
@@ -123,12 +155,21 @@ impl Simulation {
     fn receive(&mut self, is_calm: bool) {
         let Some(mut message) = self.messages.pop_front() else { return };
         let sent = message.sent.take().unwrap();
-        let chance = if is_calm { 50 } else { self.one_of(100) };
+        let mut chance = if is_calm { 50 } else { self.one_of(100) };
+        if self.scenario == Scenario::InvalidRecords && chance >= 5 {
+            chance = 50;
+        }
         let answer = match chance {
             0..5 => Err(ErrorCode::NOT_ENOUGH_REPLICAS),
             _ => self.append(&message),
         };
         match (answer, chance) {
+            (Err(ErrorCode::INVALID_RECORD), 25..) => {
+                let mut indexes = self.invalid_indexes(&message);
+                // A broker may report only some of them.
+                indexes.truncate(1 + self.one_of(3));
+                self.bench.reject(sent, &indexes);
+            }
             (Ok(_), 5..15) => self.bench.answer(sent, Err(ErrorCode::REQUEST_TIMED_OUT)),
             (_, 15..25) => {
                 self.bench.lose(sent);
@@ -143,12 +184,24 @@ impl Simulation {
         }
     }
 
+    fn invalid_indexes(&self, message: &Message) -> Vec<i32> {
+        let records = (0..).zip(message.values());
+        records.filter(|(_, value)| self.invalid.contains(value)).map(|(index, _)| index).collect()
+    }
+
     /// Appends as Kafka does. It accepts any first number of a producer that it does not know.
     fn append(&mut self, message: &Message) -> std::result::Result<i64, ErrorCode> {
         if message.node != self.leader {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let batch = Batch::parse(&message.batch).unwrap();
+        // Kafka validates a batch before it checks the sequence number.
+        if self.scenario != Scenario::Faults && batch.record_count() > 4 {
+            return Err(ErrorCode::MESSAGE_TOO_LARGE);
+        }
+        if !self.invalid_indexes(message).is_empty() {
+            return Err(ErrorCode::INVALID_RECORD);
+        }
         let (epoch, base_sequence) = (batch.producer_epoch(), batch.base_sequence());
         if let Some(last) = self.log.last() {
             let known = self.log.iter().enumerate().rev().take(self.remembered);
@@ -168,10 +221,7 @@ impl Simulation {
             }
         }
         let offset = self.log.iter().map(|entry| entry.values.len() as i64).sum();
-        let body = batch.body(1 << 20).unwrap();
-        let value = |value: &[u8]| std::str::from_utf8(value).unwrap().parse().unwrap();
-        let values = body.iter().map(|record| value(record.unwrap().value.unwrap())).collect();
-        self.log.push(Entry { epoch, base_sequence, values });
+        self.log.push(Entry { epoch, base_sequence, values: message.values() });
         self.remembered = REMEMBERED.min(self.remembered + 1);
         Ok(offset)
     }
@@ -191,6 +241,11 @@ impl Simulation {
                 written += 1;
             }
         }
-        assert!(written > 20, "seed {seed}: only {written} records were written");
+        let expected = match self.scenario {
+            Scenario::Faults => 21,
+            Scenario::InvalidRecords => self.deliveries.len() - self.invalid.len(),
+            Scenario::Both => 1,
+        };
+        assert!(written >= expected, "seed {seed}: only {written} records were written");
     }
 }
