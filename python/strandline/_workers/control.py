@@ -93,7 +93,7 @@ class _Termination:
         time.sleep(max(signalled + DEADLINE - monotonic(), 0))
         if self.controls:
             try:
-                LOG.warning("ending %g s after SIGTERM: work that is not committed is delivered again", DEADLINE)
+                LOG.warning("exiting %g s after SIGTERM: uncommitted work will be redelivered", DEADLINE)
             finally:
                 os._exit(128 + signal.SIGTERM)
 
@@ -212,7 +212,7 @@ class Supervisor:
                 self._serve(None)
             except BaseException as interrupt:  # it is raised after the messages in work
                 control.stop(interrupt)
-                LOG.info("stopping after the messages in work: %r", interrupt)
+                LOG.info("stopping after the messages in flight: %r", interrupt)
                 if not self._start.acquire(blocking=False):
                     self._serve(None)
         except BaseException:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
+from strandline._workers.reporting import describe, location
 from strandline.errors import InvalidRecordError, KafkaError, MessageTooLargeError, RecordListTooLargeError
 
 if TYPE_CHECKING:
@@ -37,13 +38,13 @@ class DeadLetters:
 
     async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
         """Write a message with its origin and the reason. Parts that make it too large are left out."""
-        place = f"{message.topic}-{message.partition} at offset {message.offset}"
+        place = location(message)
         *larger, smallest = _letters(message, group_id, deliveries, reason)
         for letter in larger:
             try:
                 return await self._send_keyed(letter, place)
             except (MessageTooLargeError, RecordListTooLargeError) as error:
-                LOG.warning("the dead-letter record of %s is too large, so a part is left out: %s", place, error)
+                LOG.warning("the dead-letter record of %s is too large, so part of it is omitted: %s", place, error)
         return await self._send(smallest)
 
     async def _send_keyed(self, letter: dict[str, Any], place: str) -> None:
@@ -64,8 +65,8 @@ class DeadLetters:
                 else:
                     delivery.result()
             except KafkaError as error:
-                # The producer has tried for minutes, so this needs no pause.
-                if not error.retriable or self._control.is_stopping:
+                # No backoff is needed: the producer has already retried, or another record was at fault.
+                if not (error.retriable or error.collateral) or self._control.is_stopping:
                     raise
                 LOG.warning("could not write a dead-letter record to %s, trying again: %s", self._topic, error)
             else:
@@ -86,7 +87,7 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         "offset": str(message.offset),
         "group": group_id,
         "delivery.count": str(deliveries),
-        "message": _text(reason),
+        "message": reason if isinstance(reason, str) else describe(reason)[:LONGEST],
     }
     added: list[tuple[str, bytes | None]] = [
         (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()
@@ -100,10 +101,3 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
     yield {"key": message.key, "value": b"", "headers": [*headers, stamp, (omitted, b"value")]}
     yield {"key": message.key, "value": b"", "headers": [*added, stamp, (omitted, b"value,headers")]}
     yield {"key": b"", "value": b"", "headers": [*added[:-1], stamp, (omitted, b"value,headers,key,message")]}
-
-
-def _text(reason: Exception | str) -> str:
-    try:
-        return reason if isinstance(reason, str) else repr(reason)[:LONGEST]
-    except Exception:  # the `__repr__` is the user's
-        return type(reason).__name__

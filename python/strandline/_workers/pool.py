@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import WrongHandler, await_for, check, wait_for
+from strandline._workers.reporting import FailureLog, location
 from strandline._workers.schedule import M, Schedule
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class Pool(Generic[M]):
         self.outcomes = outcomes
         self.control = control
         self.schedule: Schedule[M] = Schedule(rules.backoff)
+        self._failures = FailureLog(rules.retries + 1)
         self.done = self.failed = 0
         # Called with these two numbers after each message.
         self.report: Callable[[int, int], object] | None = None
@@ -157,15 +159,21 @@ class Pool(Generic[M]):
             if not isinstance(error, KeyboardInterrupt):
                 self.outcomes.crashed(message)
             raise error
-        place = f"{message.topic}-{message.partition} at offset {message.offset}"
+        place = location(message)
         if await self.outcomes.is_committed(message):
-            LOG.warning("%s was committed by the transaction of its handler, which then failed: %r", place, error)
+            LOG.warning(
+                "%s was committed by its handler's transaction, and the handler then raised: %r",
+                place,
+                error,
+                exc_info=error,
+            )
             return self.outcomes.finish(message)
         if self.outcomes.is_decided(message):
-            LOG.warning("%s was decided by its handler, which then failed: %r", place, error)
-        elif task.failures < self.rules.retries:
-            LOG.info("%s failed and is tried again: %r", place, error)
-            return None
+            LOG.warning("%s was acknowledged by its handler, which then raised: %r", place, error, exc_info=error)
+        else:
+            self._failures.log(message, task.failures + 1, error)
+            if task.failures < self.rules.retries:
+                return None
         await self.outcomes.give_up(message, error, task.failures + 1)
         return False
 

@@ -16,6 +16,7 @@ from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, listed
 from strandline._workers.pool import IN_WORK, Rules
+from strandline._workers.reporting import FIRST_WARNING, WARNING_INTERVAL, HandlerWait
 from strandline._workers.runner import Runner
 from strandline.types import TopicPartition
 
@@ -91,7 +92,9 @@ class Processor(Runner[Message]):
         """Wait for the tries that have begun, and commit."""
         if not self.has_begun:
             return
+        wait = HandlerWait("shutdown")
         while not await self.pool.wait(self.pool.is_idle):
+            wait.warn_if_due(self.pool.schedule)
             try:
                 await self._take_part()
                 await self._commit_if_due()
@@ -102,9 +105,13 @@ class Processor(Runner[Message]):
             if self.ledger.is_open(message) and not self.control.is_abandoned and await self.is_committed(message):
                 self.ledger.finish(message)
         deadline = monotonic() + PATIENCE
+        warn_at = monotonic() + FIRST_WARNING
         while error := await self._commit():
             if self.control.is_abandoned or not isinstance(error, REBALANCING) or monotonic() > deadline:
                 raise error
+            if monotonic() >= warn_at:
+                warn_at += WARNING_INTERVAL
+                LOG.warning("retrying the final commit for group %s for up to %g s: %s", self.group_id, PATIENCE, error)
             await self._wait(lambda: False)
         await self._keep_lists()
 
@@ -159,14 +166,18 @@ class Processor(Runner[Message]):
             return
         pool, names = self.pool, set(partitions)
         pool.drop(lambda message: (message.topic, message.partition) in names)
+        wait = HandlerWait("the rebalance")
         while not await pool.wait(lambda: not any(task.is_dropped for task in pool.schedule.running)):
+            wait.warn_if_due(pool.schedule)
             if self.control.is_abandoned or pool.is_idle():
                 break
         # The consumer has these partitions until its next poll, and commits their positions if it is closed before.
         self.consumer._rewind({name: offset for name, offset in self.ledger.positions().items() if name in names})
         try:
             if change == "revoked" and (error := await self._commit()):
-                LOG.warning("could not commit before partitions were revoked, so messages are repeated: %s", error)
+                LOG.warning(
+                    "could not commit before partitions were revoked, so messages will be redelivered: %s", error
+                )
             await self._call(callback, partitions)
         finally:
             self.ledger.forget(names)
@@ -265,7 +276,7 @@ class Processor(Runner[Message]):
             try:
                 await self.pool.result(self.consumer.commit(offsets))
             except errors.OffsetMetadataTooLargeError as error:
-                LOG.warning("a restart repeats the messages after the first one that is not done: %s", error)
+                LOG.warning("a restart will redeliver everything after the first unfinished message: %s", error)
                 plain = {name: offset._replace(metadata="") for name, offset in offsets.items()}
                 await self.pool.result(self.consumer.commit(plain))
         except errors.KafkaError as error:
@@ -288,7 +299,7 @@ class Processor(Runner[Message]):
         try:
             known = (await self.pool.result(self.consumer.committed([name]))).get(name)
         except errors.KafkaError as error:
-            LOG.warning("could not read whether a transaction has committed a message, so it is repeated: %s", error)
+            LOG.warning("could not check whether a transaction committed a message, so it is retried: %s", error)
             return False
         if known is None or known[:2] != self.sent[name][:2]:
             return False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from strandline._base.clock import monotonic
 from strandline._strandline import Job
 from strandline._workers.control import TICK, Control
+from strandline._workers.reporting import HandlerWait
 from strandline._workers.runner import Runner
 from strandline.errors import ClosedError, InvalidRequestError
 
@@ -70,7 +71,9 @@ class JobRunner(Runner[Job]):
 
     async def drain(self) -> None:
         """Wait for the tries that have begun."""
+        wait = HandlerWait("shutdown")
         while not await self.pool.wait(self.pool.is_idle):
+            wait.warn_if_due(self.pool.schedule)
             await self._rescue()
         await self._rescue()
 
@@ -106,7 +109,7 @@ class JobRunner(Runner[Job]):
     async def _give_up_untried(self, job: Job) -> None:
         reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
         await self._write_letter(job, reason)
-        LOG.warning("%s-%s at offset %s is given up, because it was %s", job.topic, job.partition, job.offset, reason)
+        LOG.warning("%s-%s at offset %s was dead-lettered after being %s", job.topic, job.partition, job.offset, reason)
         self.pool.count_failed()
 
     async def _write_letter(self, job: Job, reason: Exception | str) -> None:
@@ -159,7 +162,7 @@ class JobRunner(Runner[Job]):
             return
         job.reject()
         place = f"{job.topic}-{job.partition} at offset {job.offset}"
-        LOG.warning("%s is given up, because its last try failed", place, exc_info=error)
+        LOG.warning("%s was rejected because its last attempt failed", place, exc_info=error)
 
     def crashed(self, job: Job) -> None:
         """Release a job whose handler has ended the work, so that it loses a delivery as with a crash."""

@@ -1,5 +1,6 @@
 """Workers that are stopped by a signal or by `close` keep what is done, and use up no delivery."""
 
+import asyncio
 import inspect
 import multiprocessing
 import multiprocessing.pool
@@ -182,5 +183,25 @@ def test_sigterm_ends_a_child_of_a_handler(cluster: sl.Cluster, topic: sl.Topic)
 
 
 @pytest.mark.parametrize("kind", [sl.Consumer, sl.AsyncConsumer])
-def test_closing_a_consumer_takes_no_longer_than_a_stop(kind: type[sl.Consumer]) -> None:
+def test_the_default_close_timeout_fits_the_sigterm_deadline(kind: type[sl.Consumer]) -> None:
     assert inspect.signature(kind.close).parameters["timeout"].default <= DEADLINE
+
+
+@pytest.mark.parametrize("prefix", ["", "async_"])
+def test_close_gives_up_on_an_unresponsive_broker(prefix: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def result(returned: Any) -> Any:
+        return await returned if prefix else returned
+
+    async def main(cluster: sl.Cluster) -> None:
+        topic = cluster.create_topic("orders")
+        fill(cluster, topic, 1)
+        # Every other timeout is longer than the test may run.
+        consumer = reader(cluster, topic, prefix, request_timeout_ms=3_600_000, default_api_timeout_ms=3_600_000)
+        assert await result(consumer.poll(timeout=WAIT))
+        cluster.brokers[0].pause()
+        await result(consumer.close(timeout=0.5))
+        until("the lost commit is logged", lambda: "the final offset commit timed out" in caplog.text)
+        cluster.brokers[0].resume()
+
+    with sl.Cluster() as cluster:
+        asyncio.run(main(cluster))
