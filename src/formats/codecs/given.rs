@@ -12,6 +12,7 @@ use arrow_schema::{DataType, Field, TimeUnit, UnionFields};
 use strandline_columns::encoder::is_uuid;
 use strandline_columns::join::joined;
 use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
+use strandline_registry::SchemaType;
 
 use crate::write_cells::{is_nan, is_null};
 
@@ -167,8 +168,9 @@ pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType 
 }
 
 /// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted. For Protobuf,
-/// which lacks dates, it has the type to which they are converted.
-pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
+/// which lacks dates, it has the type to which they are converted. If no declaration is known to work, it says what to do
+/// instead.
+pub fn declaration(columns: &[Field], format: SchemaType) -> String {
     fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
         let field = |it: &Field| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type()), is_protobuf));
         format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
@@ -183,7 +185,8 @@ pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
             Date32 | Date64 if is_protobuf => ("timestamp".to_owned(), "\"us\", \"UTC\"".to_owned()),
             Timestamp(own, zone) => ("timestamp".to_owned(), unit(own) + if zone.is_some() { ", \"UTC\"" } else { "" }),
             Duration(own) => ("duration".to_owned(), unit(own)),
-            Time32(_) | Time64(_) => ("time64".to_owned(), "\"us\"".to_owned()),
+            Time64(own) => ("time64".to_owned(), unit(own)),
+            Time32(_) => ("time64".to_owned(), "\"us\"".to_owned()),
             Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
                 ("decimal128".to_owned(), format!("38, {scale}"))
             }
@@ -201,5 +204,32 @@ pub fn declaration(columns: &[Field], is_protobuf: bool) -> String {
         format!("pa.{name}({arguments})")
     }
     let argument = columns.iter().find_map(|it| it.metadata().get(RESULT)).map_or("schema", String::as_str);
+    let is_protobuf = format == SchemaType::Protobuf;
+    let column_with = |test: fn(&DataType) -> bool| {
+        columns.iter().find(|column| contains_type(&merged(column.data_type()), test)).map(Field::name)
+    };
+    let unsupported_time = match format {
+        SchemaType::Avro => column_with(|kind| *kind == DataType::Time64(TimeUnit::Nanosecond)),
+        SchemaType::Protobuf => column_with(|kind| matches!(kind, DataType::Time32(_) | DataType::Time64(_))),
+        SchemaType::Json => None,
+    };
+    if let Some(name) = unsupported_time {
+        return match is_protobuf {
+            true => format!("Protobuf has no time-of-day type: cast the times in column {name:?} to strings first"),
+            false => {
+                format!("Avro cannot store nanosecond times: round the times in column {name:?} to microseconds first")
+            }
+        };
+    }
+    if let Some(name) = column_with(DataType::is_null) {
+        return format!(
+            "Or declare the types with {argument}=. The type of column {name:?} cannot be inferred from nulls: declare \
+             it as nullable, with the type that it has in the topic's schema"
+        );
+    }
     format!("Or declare the types that you mean: {argument}=pa.schema({})", fields(&mut columns.iter(), is_protobuf))
+}
+
+fn contains_type(kind: &DataType, test: fn(&DataType) -> bool) -> bool {
+    test(kind) || children(kind).iter().any(|child| contains_type(child.data_type(), test))
 }

@@ -132,8 +132,7 @@ impl TablePlan {
                     fields[at] = given::with_first_cells(&fields[at], cells);
                 }
             }
-            let (untyped, declaration) =
-                (fields.iter().find_map(marks::warning), given::declaration(&fields, kind == SchemaType::Protobuf));
+            let (untyped, declaration) = (fields.iter().find_map(marks::warning), given::declaration(&fields, kind));
             let recipe = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;

@@ -133,6 +133,31 @@ def test_the_declaration_for_protobuf_takes_decimals_and_dates(topic: Subject) -
     assert topic.rows() == [{"price": "9.99", "day": dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)}]
 
 
+@pytest.mark.parametrize("form", FORMATS[1:])
+def test_the_advice_for_a_null_does_not_guess_its_type(topic: Subject, form: Any) -> None:
+    required = pa.schema([pa.field("price", pa.float64(), nullable=False)])
+    topic.producer.send_table(topic.topic, [{"price": 1.5}], value_format=form, schema=required)
+    rows = [{"price": None}]
+    [(_, error)] = topic.producer.send_table(topic.topic, rows, value_format=form).failed
+    assert str(error).endswith("declare it as nullable, with the type that it has in the topic's schema")
+    nullable = pa.schema({"price": pa.float64()})
+    assert topic.producer.send_table(topic.topic, rows, value_format=form, schema=nullable).rows == 1
+
+
+def test_the_advice_for_nanosecond_times_works(new: New) -> None:
+    times = pa.array([1001], pa.time64("ns"))
+    avro = new()
+    [(_, error)] = avro.producer.send_table(avro.topic, pa.table({"at": times}), value_format="avro").failed
+    assert str(error).endswith('round the times in column "at" to microseconds first')
+    rounded = pa.table({"at": times.cast(pa.time64("us"), safe=False)})
+    assert avro.producer.send_table(avro.topic, rounded, value_format="avro").rows == 1
+    protobuf = new()
+    with pytest.raises(ValueError, match=r'cast the times in column "at" to strings first$'):
+        protobuf.producer.send_table(protobuf.topic, pa.table({"at": times}), value_format="protobuf")
+    strings = pa.table({"at": times.cast(pa.string())})
+    assert protobuf.producer.send_table(protobuf.topic, strings, value_format="protobuf").rows == 1
+
+
 def test_both_producers_write_dicts_that_fit_without_arrow(topic: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with topic.cluster.async_producer() as producer:
