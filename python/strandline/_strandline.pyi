@@ -417,7 +417,7 @@ class _Connected:
         key_format: KeyReading = "auto",
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
-        parse_dates: bool = False,
+        parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
@@ -455,9 +455,10 @@ class _Connected:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
             comparing such a field with a string is lexicographic and emits a warning.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
         **tables : Scan, Topic, DataFrame or pyarrow.Table
@@ -2508,11 +2509,11 @@ class Producer(_Producers):
         ----------
         topic : str or Topic
             Topic to write to.
-        value : bytes, str, dict, list, dataclass or pydantic model, optional
-            Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+            Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
             objects are serialized according to `value_format`. `None` sends a tombstone.
-        key : bytes, str, dict, list, dataclass or pydantic model, optional
-            Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+            Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
             objects are serialized according to `key_format`.
         partition : int, optional
             Partition to write to. By default, the key's hash determines the partition, and records without
@@ -2802,11 +2803,11 @@ class AsyncProducer(_Producers):
         ----------
         topic : str or Topic
             Topic to write to.
-        value : bytes, str, dict, list, dataclass or pydantic model, optional
-            Record value. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        value : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+            Record value. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
             objects are serialized according to `value_format`. `None` sends a tombstone.
-        key : bytes, str, dict, list, dataclass or pydantic model, optional
-            Record key. Bytes-like objects are sent unchanged, strings are encoded as UTF-8, and other
+        key : bytes, str, UUID, dict, list, dataclass or pydantic model, optional
+            Record key. Bytes-like objects are sent unchanged, strings and UUIDs as UTF-8 text, and other
             objects are serialized according to `key_format`.
         partition : int, optional
             Partition to write to. By default, the key's hash determines the partition, and records without
@@ -4205,8 +4206,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4268,8 +4270,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4331,8 +4334,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4380,8 +4384,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4445,8 +4450,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4508,8 +4514,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4564,8 +4571,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4615,8 +4623,9 @@ class _Scannable:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -4653,7 +4662,7 @@ class _Scannable:
         key_format: KeyReading = "binary",
         value_format: ValueReading = "binary",
         schema: ReadSchema | None = None,
-        parse_dates: bool = False,
+        parse_dates: bool | Sequence[str] = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -4716,9 +4725,10 @@ class _Scannable:
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. By default, they are inferred from about 1,000 records
             sampled across the range.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse inferred JSON fields that contain only ISO 8601 strings as dates or timestamps. If any
             string has a time zone, the column is in UTC.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy, while `"large"` and `"small"` copy into
             a contiguous buffer. `"auto"` uses views for the Arrow stream interface, and `"large"` when
@@ -4856,7 +4866,7 @@ class Topic(_Scannable):
         key_format: KeyReading = "binary",
         value_format: ValueReading = "binary",
         schema: ReadSchema | None = None,
-        parse_dates: bool = False,
+        parse_dates: bool | Sequence[str] = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
@@ -4895,8 +4905,9 @@ class Topic(_Scannable):
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. By default, they are inferred from existing records, or
             from the first batch if the topic is empty.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         binary : {"auto", "view", "large", "small"}, default "auto"
             Arrow layout for binary columns. `"view"` is zero-copy.
         errors : {"raise", "null", "column"}, default "raise"
@@ -5017,7 +5028,7 @@ class DataDir:
         key_format: KeyReading = "auto",
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
-        parse_dates: bool = False,
+        parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
@@ -5055,9 +5066,10 @@ class DataDir:
             field.
         schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             Names and types of the value fields. Inferred from the records by default.
-        parse_dates : bool, default False
+        parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
             comparing such a field with a string is lexicographic and emits a warning.
+            A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
         **tables : Scan, Topic, DataFrame or pyarrow.Table

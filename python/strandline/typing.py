@@ -13,6 +13,7 @@ from datetime import date, timedelta
 from os import PathLike
 from ssl import SSLContext
 from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, TypedDict
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from strandline._strandline import DataDirTopic, Topic
@@ -130,8 +131,8 @@ class ProtobufMessage(Protocol):
         """Serialize the message in the Protobuf binary format."""
 
 
-Bytes: TypeAlias = Buffer | str
-"""A bytes-like object, or a string to be encoded as UTF-8."""
+Bytes: TypeAlias = Buffer | str | UUID
+"""A bytes-like object, or a string or UUID to be encoded as UTF-8 text."""
 
 Payload: TypeAlias = Bytes | dict[Any, Any] | list[Any] | Dataclass | Model
 """A record key or value. Dicts, lists, dataclasses and pydantic models are sent as JSON by default."""
@@ -196,7 +197,7 @@ class ReadOptions(TypedDict, total=False):
     key_format: KeyReading
     value_format: ValueReading
     schema: ReadSchema | None
-    parse_dates: bool
+    parse_dates: bool | Sequence[str]
     errors: Literal["raise", "null", "column"]
 
 

@@ -83,7 +83,7 @@ def rows(
     key_format: KeyReading = "binary",
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
-    parse_dates: bool = False,
+    parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null", "reject"] = "raise",
 ) -> Rows:
     """Describe an input of a pipeline whose records are events.
@@ -133,7 +133,7 @@ def table(
     key_format: KeyReading = "binary",
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
-    parse_dates: bool = False,
+    parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null"] = "raise",
 ) -> Table:
     """Describe an input of a pipeline that has the last row of each key of a topic. A tombstone removes its key.

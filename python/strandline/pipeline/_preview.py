@@ -119,6 +119,8 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
     if options["parse_dates"] and is_json and fields is None:
         for at, column in enumerate(table.column_names):
+            if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
+                continue
             if column not in OF_RECORDS and (dates := as_dates(table[at])) is not None:
                 table = table.set_column(at, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -84,6 +85,9 @@ def scan_options(**options: Any) -> dict[str, Any]:
         checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
     if options.get("schema") is not None:
         checked["schema"] = for_scan(options["schema"])
+    if isinstance(dates := options.get("parse_dates"), Iterable):
+        # A list, so that it compares equal to the copy in the checkpoint.
+        checked["parse_dates"] = [dates] if isinstance(dates, str) else sorted(dates)
     if (partitions := options.get("partitions")) is not None:
         checked["partitions"] = convert.numbers("partitions", partitions)
     return checked

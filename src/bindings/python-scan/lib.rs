@@ -10,6 +10,7 @@ pub mod join;
 pub mod json_rows;
 pub mod objects;
 pub mod origin;
+mod parse_dates;
 pub(crate) mod pickling;
 pub mod position;
 pub mod queryable;

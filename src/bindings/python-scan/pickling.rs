@@ -76,7 +76,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     let json = shape.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
     dict.set_item("json", json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
     dict.set_item("inferred", shape.inferred.name())?;
-    dict.set_item("parse_dates", shape.parses_dates)?;
+    dict.set_item("parse_dates", crate::parse_dates::to_python(py, &shape.date_fields)?)?;
     dict.set_item("schemas", shape.schemas.as_ref().map(|schemas| schemas.form() == Form::Debezium))?;
     let key = shape.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
     dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
@@ -116,7 +116,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
         key_schemas: None,
         key_json: key_json.map(|bytes| schema(&bytes)).transpose().map_err(arrow)?.map(|schema| schema.fields),
         inferred: Inferred::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
-        parses_dates: optional(dict, "parse_dates")?.unwrap_or(false),
+        date_fields: crate::parse_dates::from_python(dict.get_item("parse_dates")?.as_ref())?,
         binary: origin::layout(&binary)?,
         on_error: OnError::parse(&errors).map_err(errors::scan)?,
     };

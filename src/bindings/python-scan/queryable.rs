@@ -40,9 +40,10 @@ macro_rules! queryable {
             ///     field.
             /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             ///     Names and types of the value fields. Inferred from the records by default.
-            /// parse_dates : bool, default False
+            /// parse_dates : bool or list of str, default False
             ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Otherwise,
             ///     comparing such a field with a string is lexicographic and emits a warning.
+            ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
             /// errors : {"raise", "null", "column"}, default "raise"
             ///     Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
             /// **tables : Scan, Topic, DataFrame or pyarrow.Table

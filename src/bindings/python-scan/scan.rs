@@ -33,7 +33,7 @@ use crate::batches::{NativeBatches, Warning};
 use crate::capsules::{self, SCHEMA, STREAM};
 use crate::origin::{Location, Origin, layout};
 use crate::position::Resumed;
-use crate::{pickling, position, store_logs};
+use crate::{parse_dates, pickling, position, store_logs};
 
 /// The arguments of `Topic.scan`, unchecked.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
@@ -45,7 +45,7 @@ pub struct ScanArguments<'a, 'py> {
     pub key: Option<&'a str>,
     pub value: Option<&'a str>,
     pub schema: Option<&'a Bound<'py, PyAny>>,
-    pub parse_dates: bool,
+    pub parse_dates: Option<&'a Bound<'py, PyAny>>,
     pub binary: &'a str,
     pub errors: &'a str,
     pub batch_rows: Option<usize>,
@@ -115,7 +115,7 @@ pub(crate) fn fix<'py>(
             "auto" | "json" | "schema" | "debezium" => Decoding::Binary,
             value => decoding("value_format", value, "json, schema, debezium, auto")?,
         },
-        parses_dates: given.parse_dates,
+        date_fields: parse_dates::from_python(given.parse_dates)?,
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
         ..Shape::default()
@@ -126,6 +126,7 @@ pub(crate) fn fix<'py>(
     // `latest` and `sql` fix their records first, and pass that scan as the start.
     let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
     let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
+    let is_derived = base.is_some();
     let start = given.start.filter(|_| base.is_none());
     let start = start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
     let end = given.end.map_or(Ok(Position::Latest), |end| position::parse(origin, read, end, "end"))?;
@@ -244,6 +245,7 @@ pub(crate) fn fix<'py>(
     let group = given.start.map(position::group).transpose()?.flatten();
     position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
     source::warn(py, &ahead)?;
+    source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
     if scan.may_lack_rows() {
         let sentence = format!(
             "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` may \

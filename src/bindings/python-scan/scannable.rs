@@ -25,8 +25,9 @@ value_format : str, default "binary"
     field.
 schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
     Names and types of the value fields. Inferred from the records by default.
-parse_dates : bool, default False
+parse_dates : bool or list of str, default False
     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+    A list, such as `["at", "meta.seen"]`, selects the fields to parse.
 binary : {"auto", "view", "large", "small"}, default "auto"
     Arrow layout for binary columns. `"view"` is zero-copy.
 errors : {"raise", "null", "column"}, default "raise"
@@ -105,9 +106,10 @@ macro_rules! scannable {
             /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
             ///     Names and types of the value fields. By default, they are inferred from about 1,000 records
             ///     sampled across the range.
-            /// parse_dates : bool, default False
+            /// parse_dates : bool or list of str, default False
             ///     Parse inferred JSON fields that contain only ISO 8601 strings as dates or timestamps. If any
             ///     string has a time zone, the column is in UTC.
+            ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
             /// binary : {"auto", "view", "large", "small"}, default "auto"
             ///     Arrow layout for binary columns. `"view"` is zero-copy, while `"large"` and `"small"` copy into
             ///     a contiguous buffer. `"auto"` uses views for the Arrow stream interface, and `"large"` when
@@ -159,7 +161,7 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
-                    schema=None, parse_dates=false, binary="auto", errors="raise", batch_rows=None, limit=None,
+                    schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
                     isolation_level=None, read_to_end=false, tombstones=None, strict=false, key=None, value=None, isolation=None
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
@@ -179,7 +181,7 @@ macro_rules! scannable {
                 key_format: Option<&str>,
                 value_format: Option<&str>,
                 schema: Option<&Bound<'py, PyAny>>,
-                parse_dates: bool,
+                parse_dates: Option<&Bound<'py, PyAny>>,
                 binary: &str,
                 errors: &str,
                 batch_rows: Option<usize>,

@@ -28,6 +28,24 @@ pub(crate) struct Dates {
     exceeds_nanos: bool,
 }
 
+/// The JSON fields in which ISO 8601 strings become dates or timestamps.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum DateFields {
+    /// No field.
+    #[default]
+    None,
+    /// Every field.
+    All,
+    /// These fields and everything nested in them. A dot separates the names in a path.
+    Named(Vec<String>),
+}
+
+impl From<bool> for DateFields {
+    fn from(all: bool) -> DateFields {
+        if all { DateFields::All } else { DateFields::None }
+    }
+}
+
 impl Dates {
     /// Adds a JSON string with its quotes.
     pub(crate) fn see(&mut self, string: &[u8]) {

@@ -23,7 +23,7 @@ use strandline_json::raw::{self, Member};
 use strandline_json::{Type, number};
 
 use crate::cells::is_unreadable;
-use crate::dates::Dates;
+use crate::dates::{DateFields, Dates};
 use crate::join::join_json;
 use crate::types::with_children;
 use crate::values::{column_name, data};
@@ -46,7 +46,7 @@ pub const WITHOUT_STRINGS: &str = "strandline.without_strings";
 #[derive(Debug, Default)]
 pub struct Inference {
     root: Kind,
-    parses_dates: bool,
+    date_fields: DateFields,
     rows: u64,
     bytes: u64,
 }
@@ -92,10 +92,10 @@ impl Inference {
         new
     }
 
-    /// Sets whether a field whose strings are all in ISO 8601 becomes a date or a timestamp.
+    /// Sets the fields that become a date or a timestamp if all their strings are in ISO 8601.
     #[must_use]
-    pub fn parsing_dates(self, parses_dates: bool) -> Inference {
-        Inference { parses_dates, ..self }
+    pub fn parsing_dates(self, date_fields: DateFields) -> Inference {
+        Inference { date_fields, ..self }
     }
 
     /// Keeps the lists and objects of these fields, for a reader that cannot change them to text. Values of another kind
@@ -108,7 +108,7 @@ impl Inference {
     pub fn push(&mut self, value: &[u8]) {
         (self.rows, self.bytes) = (self.rows + 1, self.bytes + value.len() as u64);
         if let Some(members) = raw::members(data(value)) {
-            self.root.see_object(&members, 0, self.parses_dates);
+            self.root.see_object(&members, 0, self.date_fields != DateFields::None);
         }
     }
 
@@ -124,6 +124,12 @@ impl Inference {
                 "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: give a \
                  schema with the fields to read, or read the value as text"
             ));
+        }
+        if let DateFields::Named(paths) = &self.date_fields {
+            // As in `columns`, the prefix `value.` is optional.
+            let unprefixed = paths.iter().filter_map(|path| path.strip_prefix("value."));
+            let paths: Vec<&str> = paths.iter().map(String::as_str).chain(unprefixed).collect();
+            self.root.keep_dates_at(&paths);
         }
         let most = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
         for field in &mut self.root.fields {
@@ -214,6 +220,19 @@ impl Kind {
             if std::mem::replace(&mut field.last, self.objects) != self.objects {
                 field.kind.see(value, level + 1, parses_dates);
             }
+        }
+    }
+
+    /// Treats strings as plain text everywhere except at these paths.
+    fn keep_dates_at(&mut self, paths: &[&str]) {
+        self.dates = Dates::default();
+        if let Some(item) = &mut self.item {
+            item.keep_dates_at(paths);
+        }
+        for field in self.fields.iter_mut().filter(|field| !paths.contains(&field.name.as_str())) {
+            let nested = paths.iter().filter_map(|path| path.strip_prefix(field.name.as_str())?.strip_prefix('.'));
+            let nested: Vec<&str> = nested.collect();
+            field.kind.keep_dates_at(&nested);
         }
     }
 

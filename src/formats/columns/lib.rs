@@ -28,6 +28,7 @@ pub mod types;
 mod values;
 
 pub use arrays::{byte_array, byte_array_as, map_array};
+pub use dates::DateFields;
 pub use decoder::{BadValue, DecodedJson, JsonBuilder, Misfit, Reason, check, count, decode};
 pub use infer::{Inference, MANY_FIELDS, WITHOUT_STRINGS, settled};
 pub use modes::{Binary, Inferred};

@@ -10,7 +10,7 @@ use strandline_codecs::catalog::{Form, ValueSchemas};
 use strandline_codecs::infer::{Look, PIECE, Sample, header};
 use strandline_codecs::json_schema::marks::with_untyped;
 use strandline_codecs::json_schema::settles;
-use strandline_columns::{Inference, settled};
+use strandline_columns::{DateFields, Inference, settled};
 use strandline_common::ids::Offset;
 
 use super::ScanError;
@@ -43,17 +43,18 @@ impl Scan {
     }
 
     /// Returns the path of each column, or field within one, that is text and would be a date or a timestamp with
-    /// [`Shape::parses_dates`]. It reads a sample.
+    /// [`DateFields::All`]. It reads a sample.
     ///
     /// # Errors
     /// The errors of [`Scan::infer_json`].
     pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
         let shape = &self.shape;
         let is_inferred_json = shape.schemas.is_none() && shape.inferred != Inferred::No;
-        let Some(known) = shape.json.as_ref().filter(|_| is_inferred_json && !shape.parses_dates) else {
+        let Some(known) = shape.json.as_ref().filter(|_| is_inferred_json && shape.date_fields == DateFields::None)
+        else {
             return Ok(Vec::new());
         };
-        let parsing = self.with_shape(Shape { parses_dates: true, ..shape.clone() })?;
+        let parsing = self.with_shape(Shape { date_fields: DateFields::All, ..shape.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());
         // The known fields keep their indexes, so the columns stay valid.
         let found = parsing.infer(&self.samples(INFERRED_FROM as u64), Inference::new(names), 0)?;
@@ -163,7 +164,7 @@ impl Scan {
 
     /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
     fn infer(&self, scans: &[Scan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
-        let mut inference = inference.parsing_dates(self.shape.parses_dates);
+        let mut inference = inference.parsing_dates(self.shape.date_fields.clone());
         for scan in scans {
             let mut reader = scan.with_shape(Shape::of(&[Column::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {

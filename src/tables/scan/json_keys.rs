@@ -6,7 +6,7 @@ use arrow_array::{ArrayRef, StructArray};
 use arrow_buffer::NullBufferBuilder;
 use arrow_schema::{Field, Fields, Schema};
 use strandline_codecs::catalog::Form;
-use strandline_columns::{Inference, Inferred, JsonBuilder, Reason, settled};
+use strandline_columns::{DateFields, Inference, Inferred, JsonBuilder, Reason, settled};
 
 use super::ScanError;
 use super::problems::{Notices, Problems};
@@ -19,17 +19,17 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
-        let own = infer(&self.sample_or_all(rows), self.shape.parses_dates)?;
+        let own = infer(&self.sample_or_all(rows), &self.shape.date_fields)?;
         if own.is_empty() {
-            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), self.shape.parses_dates)
+            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), &self.shape.date_fields)
         } else {
             Ok(own)
         }
     }
 }
 
-fn infer(scans: &[Scan], parses_dates: bool) -> Result<Fields, ScanError> {
-    let mut inference = Inference::default().parsing_dates(parses_dates);
+fn infer(scans: &[Scan], date_fields: &DateFields) -> Result<Fields, ScanError> {
+    let mut inference = Inference::default().parsing_dates(date_fields.clone());
     for scan in scans {
         scan.look(Form::Key, &mut |key, _| {
             inference.push(key);

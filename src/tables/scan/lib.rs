@@ -82,7 +82,7 @@ pub use plan::{TableOptions, TablePlan};
 pub use problems::Notices;
 pub use reader::{Progress, ScanReader};
 pub use scan::{Scan, ScanOptions};
-pub use schema::{Binary, Column, Decoding, Shape};
+pub use schema::{Binary, Column, DateFields, Decoding, Shape};
 pub use selection::Selection;
 pub use send::TableSender;
 pub use source::{Chunk, Cursor, LogSource, PartitionRange, Source};

@@ -23,7 +23,7 @@ use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::json_schema::{marks, settles};
 use strandline_columns::settled;
 use strandline_columns::types::laid_out;
-pub use strandline_columns::{Binary, Inferred};
+pub use strandline_columns::{Binary, DateFields, Inferred};
 
 /// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
 pub const MOVED_COLUMNS: &str = "A column that was sent as key= or timestamp= is the column key or timestamp, and is in the \
@@ -209,8 +209,8 @@ pub struct Shape {
     pub key_json: Option<Fields>,
     /// The origin of the value's fields.
     pub inferred: Inferred,
-    /// Whether inference makes a date or a timestamp of a JSON field whose strings are all in ISO 8601.
-    pub parses_dates: bool,
+    /// The JSON fields that are inferred as a date or a timestamp if all their strings are in ISO 8601.
+    pub date_fields: DateFields,
     /// The memory layout of bytes and text.
     pub binary: Binary,
     /// What to do with records that cannot be decoded.
@@ -230,7 +230,7 @@ impl Default for Shape {
             key_schemas: None,
             key_json: None,
             inferred: Inferred::No,
-            parses_dates: false,
+            date_fields: DateFields::None,
             binary: Binary::View,
             on_error: OnError::Raise,
         }

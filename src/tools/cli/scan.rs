@@ -255,7 +255,7 @@ impl ScanTopic {
             // Most programs that read Arrow's files can process this layout, but not views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
-            parses_dates: self.parse_dates,
+            date_fields: self.parse_dates.into(),
             ..Shape::default()
         };
         Ok(ScanOptions {

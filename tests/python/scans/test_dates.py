@@ -60,6 +60,36 @@ def test_a_value_outside_the_sample_widens_its_column(
     assert scan.to_pyarrow().schema.types == [kind]
 
 
+@pytest.mark.parametrize(
+    ("names", "day", "seen"),
+    [
+        (["day"], MICROS, pa.string()),
+        ("meta", pa.string(), MICROS),
+        (("meta.seen",), pa.string(), MICROS),
+        ([], pa.string(), pa.string()),
+    ],
+)
+def test_only_the_named_fields_are_parsed(sales: sl.Topic, names: Any, day: pa.DataType, seen: pa.DataType) -> None:
+    scan = sales.scan(value_format="json", parse_dates=names, columns=["day", "meta"])
+    assert pickle.loads(pickle.dumps(scan)).to_pyarrow().schema.types == [day, pa.struct({"seen": seen})]
+    with sales.stream("earliest", value_format="json", parse_dates=names) as stream:
+        assert next(stream)["day"].type == day
+
+
+@pytest.mark.parametrize(("name", "problem"), [("dya", "was not found"), ("kind", "was not parsed")])
+def test_a_named_field_that_is_not_parsed_warns(sales: sl.Topic, name: str, problem: str) -> None:
+    with pytest.warns(UserWarning, match=f'field "{name}" .* {problem}'):
+        sales.scan(value_format="json", parse_dates=[name])
+
+
+def test_queries_and_pipelines_accept_field_names(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
+    query = f'SELECT DISTINCT typeof(day), typeof(meta.seen) FROM "{sales.name}"'
+    assert cluster.sql(query, parse_dates=["day", "of_another_topic"]).fetchall() == [("TIMESTAMP", "VARCHAR")]
+    inputs = {"sales": sl.rows(sales, parse_dates=("day",))}
+    pipeline = cluster.pipeline(topic.name, f"SELECT kind FROM sales WHERE {SECOND_DAY}", inputs=inputs, output=topic)
+    assert pipeline.run(until="latest").written == 24
+
+
 def test_each_entry_parses_dates(cluster: sl.Cluster, sales: sl.Topic, new_topic: Callable[..., sl.Topic]) -> None:
     query = f'SELECT count(*) FROM "{sales.name}" WHERE {SECOND_DAY}'
     assert cluster.sql(query, parse_dates=True).fetchall() == [(24,)]

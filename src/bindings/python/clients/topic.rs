@@ -331,8 +331,9 @@ impl Topic {
     /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
     ///     Names and types of the value fields. By default, they are inferred from existing records, or
     ///     from the first batch if the topic is empty.
-    /// parse_dates : bool, default False
+    /// parse_dates : bool or list of str, default False
     ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
+    ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
     /// binary : {"auto", "view", "large", "small"}, default "auto"
     ///     Arrow layout for binary columns. `"view"` is zero-copy.
     /// errors : {"raise", "null", "column"}, default "raise"
@@ -396,7 +397,7 @@ impl Topic {
     #[pyo3(
         signature = (
             start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
-            parse_dates=false, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
+            parse_dates=None, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
             isolation_level=None, tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
             key=None, value=None, isolation=None
         ),
@@ -416,7 +417,7 @@ impl Topic {
         key_format: Option<&str>,
         value_format: Option<&str>,
         schema: Option<&Bound<'py, PyAny>>,
-        parse_dates: bool,
+        parse_dates: Option<&Bound<'py, PyAny>>,
         binary: &str,
         errors: &str,
         batch_rows: Option<usize>,

@@ -381,7 +381,7 @@ impl Follow {
     /// Fixes the columns, if the collected rows have fields.
     fn infer(&mut self) -> Result<(), ScanError> {
         let named = self.shape.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
-        let mut inference = Inference::new(named).parsing_dates(self.shape.parses_dates);
+        let mut inference = Inference::new(named).parsing_dates(self.shape.date_fields.clone());
         for batch in &self.gathered.batches {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
