@@ -37,8 +37,8 @@ pub(super) struct Consume {
     /// Topics to read
     #[arg(required_unless_present = "kcat_topics", value_name = "TOPIC")]
     topics: Vec<String>,
-    /// kcat's way to name a topic
-    #[arg(short = 't', hide = true)]
+    /// Topic to read, as an alternative to the positional argument (may be repeated)
+    #[arg(short = 't', long = "topic", value_name = "TOPIC")]
     kcat_topics: Vec<String>,
     /// kcat's option for consuming, which has no effect here
     #[arg(short = 'C', hide = true)]
@@ -55,14 +55,24 @@ pub(super) struct Consume {
     /// or e@DATETIME to set an end time [default: beginning, or stored with -G]
     #[arg(short = 'o', long = "offset", value_name = "WHERE", allow_hyphen_values = true)]
     offsets: Vec<String>,
+    /// Start at the earliest record, like -o beginning
+    #[arg(long, conflicts_with = "offsets")]
+    from_beginning: bool,
     /// Read only these partitions
-    #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',', conflicts_with = "group")]
+    #[arg(
+        short = 'p',
+        long,
+        alias = "partition",
+        value_name = "N,..",
+        value_delimiter = ',',
+        conflicts_with = "group"
+    )]
     partitions: Vec<i32>,
     /// Join this consumer group and commit offsets
     #[arg(short = 'G', long)]
     group: Option<String>,
     /// Stop after this many records
-    #[arg(short = 'c', long)]
+    #[arg(short = 'c', long, visible_alias = "max-messages")]
     count: Option<u64>,
     /// Exit after reaching the current end of every partition
     #[arg(short = 'e', long)]
@@ -140,7 +150,8 @@ impl Consume {
             (None, Some(delimiter)) => Format::parse(&format!("%k{}%v\\n", delimiter.replace('%', "%%")), self.null)?,
             (None, None) => Format::parse("%v\\n", self.null)?,
         };
-        let (mut start, mut until) = (None, None);
+        let mut start = self.from_beginning.then_some(Start::Beginning);
+        let mut until = None;
         for text in &self.offsets {
             match Where::parse(text)? {
                 Where::From(from) => start = Some(from),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
 use strandline_admin::groups::GroupDescription;
@@ -69,6 +69,7 @@ enum Action {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("target").required(true))]
 struct Reset {
     /// Group ID
     group: String,
@@ -76,10 +77,16 @@ struct Reset {
     #[arg(long = "topic", value_name = "TOPIC[:N,..]", required = true)]
     topics: Vec<String>,
     /// New position: earliest, latest or an offset
-    #[arg(long, value_name = "WHERE", required_unless_present = "to_datetime")]
+    #[arg(long, value_name = "WHERE", alias = "to-offset", group = "target")]
     to: Option<String>,
+    /// Reset to the earliest offset, like --to earliest
+    #[arg(long, group = "target")]
+    to_earliest: bool,
+    /// Reset to the latest offset, like --to latest
+    #[arg(long, group = "target")]
+    to_latest: bool,
     /// Reset to the first record at or after this time, in ISO 8601 (2013-01-01T05:15:00Z) or epoch milliseconds
-    #[arg(long, value_name = "DATETIME", conflicts_with = "to")]
+    #[arg(long, value_name = "DATETIME", group = "target")]
     to_datetime: Option<String>,
     /// Print the plan without applying it (the default)
     #[arg(long, conflicts_with = "execute")]
@@ -101,6 +108,8 @@ enum Target {
 impl Reset {
     fn target(&self) -> Result<Target, String> {
         match (self.to.as_deref(), self.to_datetime.as_deref()) {
+            _ if self.to_earliest => Ok(Target::Time(EARLIEST)),
+            _ if self.to_latest => Ok(Target::Time(LATEST)),
             (Some("earliest"), _) => Ok(Target::Time(EARLIEST)),
             (Some("latest"), _) => Ok(Target::Time(LATEST)),
             (Some(text), _) => match text.parse() {
@@ -396,6 +405,8 @@ mod tests {
             topics: Vec::new(),
             to: to.map(str::to_owned),
             to_datetime: to_datetime.map(str::to_owned),
+            to_earliest: false,
+            to_latest: false,
             dry_run: false,
             execute: false,
         };

@@ -6,8 +6,10 @@
 //! failure with an error message, and 2 for an invalid command line.
 
 mod acls;
+mod aliases;
 mod balance;
 mod cluster;
+mod completions;
 mod connect;
 mod console;
 mod consume;
@@ -122,6 +124,8 @@ enum Command {
     Doctor(doctor::Doctor),
     /// Inspect and verify log segments, indexes, producer snapshots and checkpoints
     DumpLog(dump_log::DumpLog),
+    /// Print a shell completion script
+    Completions(completions::Completions),
 }
 
 /// Why a command fails.
@@ -165,7 +169,7 @@ fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
-    let cli = match Cli::try_parse_from(args) {
+    let cli = match aliases::parse(args) {
         Ok(cli) => cli,
         Err(error) => {
             // If stdout or stderr is closed, the message cannot be printed.
@@ -200,6 +204,7 @@ fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
         Command::Verify(verify) => verify.run(),
         Command::Doctor(doctor) => doctor.run(),
         Command::DumpLog(dump_log) => dump_log.run(),
+        Command::Completions(completions) => completions.run(),
     };
     match done {
         Ok(()) | Err(Failure::Unread) => 0,

@@ -37,6 +37,9 @@ pub(super) struct Serve {
     /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// Port to listen on, short for --listen 127.0.0.1:PORT
+    #[arg(long, conflicts_with_all = ["listen", "from_env", "for_parent"])]
+    port: Option<u16>,
     /// Serve metrics (/metrics) and health checks (/healthz, /readyz) on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
@@ -60,6 +63,9 @@ impl Serve {
             && word.as_encoded_bytes().ends_with(b".properties")
         {
             self.file = self.command.pop().map(PathBuf::from);
+        }
+        if let Some(port) = self.port {
+            self.listen = Some(format!("127.0.0.1:{port}"));
         }
         let level = self.log_level.as_deref().unwrap_or(if self.command.is_empty() { "info" } else { "warn" });
         log_levels::start(level, colours(std::env::var_os("NO_COLOR").as_deref()))?;

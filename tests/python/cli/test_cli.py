@@ -19,6 +19,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from support.brokers import free_port
+
 Run = Callable[..., str]
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 
@@ -361,3 +363,50 @@ def test_a_scan_reads_the_files_of_a_broker_that_has_stopped(tmp_path: Path) -> 
     assert done.stderr == ""
     done = subprocess.run([*scan[:2], "trains", *scan[3:]], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (1, f"strandline: topic trains: {data} has no folder of it\n")
+
+
+def test_the_options_of_kafkas_tools_are_accepted(run: Run, tmp_path: Path) -> None:
+    name = f"habits-{uuid.uuid4().hex}"
+    run("topics", "create", "--topic", name, "--partitions", "1")
+    run("produce", "--topic", name, stdin="a\nb\n")
+    rows = tmp_path / "rows.csv"
+    rows.write_text("n\n1\n")
+    assert run("load", str(rows), "--topic", name).startswith("1 record")
+    assert run("topics", "describe", f"--topic={name}") == run("topics", "describe", name)
+    assert run("scan", "--topic", name) == run("scan", name)
+    assert name in run("ls")
+    consume = ["consume", "--topic", name, "--group", name, "--max-messages", "1", "-q"]
+    assert run(*consume, "--from-beginning") == "a\n"
+    assert name in run("groups", "ls")
+    reset = ["groups", "reset", "--group", name, "--topic", name, "--execute"]
+    run(*reset, "--to-latest")
+    assert run(*consume, "-e") == ""
+    run(*reset, "--to-earliest")
+    assert run(*consume) == "a\n"
+    assert "cannot be used with" in run(*reset, "--to-earliest", "--to-latest", fails=2)
+    run("topics", "delete", "--topic", name)
+
+
+def test_an_unknown_option_gets_no_tip_to_escape_it(run: Run) -> None:
+    assert "-- --" not in run("consume", "orders", "--zookeeper", fails=2)
+    assert "'--from-beginning'" in run("consume", "orders", "--from-begining", fails=2)
+
+
+def test_serve_accepts_a_port() -> None:
+    port = free_port()
+    command = [BINARY, "serve", "--port", str(port), "--", "printenv", "KAFKA_BOOTSTRAP_SERVERS"]
+    assert subprocess.check_output(command, text=True, timeout=60).split()[-1] == f"127.0.0.1:{port}"
+
+
+def test_bash_completes_options() -> None:
+    script = subprocess.check_output([BINARY, "completions", "bash"], text=True, timeout=60)
+    script += "COMP_WORDS=(strandline consume --from); COMP_CWORD=2\n"
+    script += "_strandline strandline --from consume; echo $COMPREPLY"
+    assert subprocess.check_output(["bash"], input=script, text=True, timeout=60) == "--from-beginning\n"
+
+
+def test_produce_reports_an_invalid_record_in_the_middle_of_a_batch(run: Run) -> None:
+    name = f"compacted-{uuid.uuid4().hex}"
+    run("topics", "create", name, "--config", "cleanup.policy=compact")
+    assert "record 2 was not written" in run("produce", name, "-K", ":", stdin="a:1\n2\nc:3\n", fails=1)
+    assert run("consume", name, "-e", "-q") == "1\n3\n"

@@ -1,0 +1,68 @@
+//! Parses the command line, accepting the spellings that users know from other tools.
+//!
+//! `ls` is an alias for every `list` subcommand, and on its own for `topics list`. A positional topic or group can also be
+//! passed as `--topic` or `--group`, as in Kafka's tools.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory, Error, FromArgMatches};
+
+use super::Cli;
+
+/// The command, the option, and the ids of the positional arguments that the option can replace.
+const NAMED_POSITIONALS: [(&str, &str, &[&str]); 4] = [
+    ("topics", "topic", &["name", "names"]),
+    ("scan", "topic", &["topic"]),
+    ("load", "topic", &["topic"]),
+    ("groups", "group", &["group", "groups"]),
+];
+
+/// Returns the definition of the command line.
+pub(super) fn command() -> Command {
+    with_ls(Cli::command())
+}
+
+pub(super) fn parse(mut args: Vec<OsString>) -> Result<Cli, Error> {
+    if args.get(1).is_some_and(|name| name == "ls") {
+        args.insert(1, "topics".into());
+    }
+    let mut parsed = command().try_get_matches_from(&args);
+    for (name, option, ids) in NAMED_POSITIONALS {
+        let is_used = parsed.as_ref().is_err_and(|error| unknown_option(error) == Some(option));
+        if is_used && args.get(1).is_some_and(|given| given == name) {
+            let named = command().mut_subcommand(name, |subcommand| with_option(subcommand, option, ids));
+            parsed = named.try_get_matches_from(&args);
+        }
+    }
+    Cli::from_arg_matches_mut(&mut parsed.map_err(without_escape_tip)?)
+}
+
+fn with_ls(command: Command) -> Command {
+    if command.get_name() == "list" { command.visible_alias("ls") } else { command.mut_subcommands(with_ls) }
+}
+
+/// Turns the positional arguments with these ids into `--option`, in a command and its subcommands.
+fn with_option(command: Command, option: &'static str, ids: &[&str]) -> Command {
+    let command = command.mut_args(|arg| match arg.is_positional() && ids.contains(&arg.get_id().as_str()) {
+        true => arg.long(option).num_args(1),
+        false => arg,
+    });
+    command.mut_subcommands(|subcommand| with_option(subcommand, option, ids))
+}
+
+/// Returns the name of the long option that was not recognized.
+fn unknown_option(error: &Error) -> Option<&str> {
+    match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(argument))) => argument.strip_prefix("--"),
+        _ => None,
+    }
+}
+
+/// Removes clap's tip to put an unknown option after `--`, where it would become a topic name or the command that `serve` runs.
+fn without_escape_tip(mut error: Error) -> Error {
+    if unknown_option(&error).is_some() {
+        error.remove(ContextKind::Suggested);
+    }
+    error
+}
