@@ -40,6 +40,9 @@ _ADVICE = {
         **_OF_TABLES,
         **{name: f"write scan().{name}" for name in ("columns", "schema")},
         **{name: f"write scan().{name}(...)" for name in ("count", "select")},
+        **dict.fromkeys(
+            ("messages", "wait_for"), "in a test, use strandline.testing.KafkaTopic(name, cluster).messages(count)"
+        ),
         **dict.fromkeys(("send", "produce"), "write client.producer().send(topic.name, value)"),
     },
 }

@@ -23,6 +23,7 @@ import itertools
 import logging
 import operator
 import re
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -52,6 +53,8 @@ _PATIENCE = 5.0
 _RECORDS = 20
 _TOPICS = 10
 _WIDTH = 80
+# How often to check whether a topic has been created, in seconds.
+_POLL_INTERVAL = 0.02
 
 
 @dataclass(frozen=True)
@@ -295,14 +298,15 @@ class Clusters:
 
 
 class KafkaTopic(str):
-    """A topic created for a single test.
+    """A topic whose records a test can wait for.
 
     This is a `str` subclass whose value is the topic name, so you can pass it to any Kafka client.
+    For a topic with a fixed name, create it directly: `KafkaTopic("orders", kafka_cluster)`.
 
     Parameters
     ----------
     name : str
-        Name of an existing topic.
+        Topic name. If the topic does not exist yet, `messages(count)` waits for it to be created.
     cluster : Cluster
         Cluster that hosts the topic.
     """
@@ -379,6 +383,10 @@ class KafkaTopic(str):
                 self.cluster.wait_healthy(timeout)
             except TimeoutError:
                 raise AssertionError(f"no broker ran within {timeout} s, so {self.name} cannot be read") from None
+        while wanted and self.name not in self.cluster.admin().list_topics(internal=True):
+            if monotonic() >= until:
+                raise AssertionError(f"topic {self.name!r} was not created within {timeout} s")
+            time.sleep(_POLL_INTERVAL)
         found = self._read(isolation_level)
         if len(found) < wanted:
             level = isolation_level or "read_uncommitted"
