@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
+import orjson
 import polars as pl
 import pyarrow as pa
 from aiokafka import AIOKafkaProducer
@@ -23,6 +24,7 @@ from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from report import RUNS, cell, publish, table, times
+from turns import HEADS, row
 
 import strandline as sl
 
@@ -156,6 +158,24 @@ def their_avro_to_polars(cluster: sl.Cluster) -> float:
         return rate(len(pl.DataFrame(rows)), began)
 
 
+def dict_cpu(cluster: sl.Cluster) -> list[str]:
+    """Compare the CPU time of sending dicts, with each client's default settings."""
+    orders = [{**ORDER, "id": number, "city": "Köln", "note": None, "tags": ["a", "b"]} for number in range(COUNT)]
+
+    def ours() -> None:
+        with cluster.producer() as producer:
+            for order in orders:
+                producer.send("sent", order)
+
+    def theirs() -> None:
+        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "queue.buffering.max.messages": COUNT})
+        for order in orders:
+            producer.produce("sent", orjson.dumps(order))
+        assert producer.flush(120) == 0
+
+    return row(f"`send` of {COUNT:,} dicts", ours, **{"confluent-kafka with orjson": theirs})
+
+
 #: Our work and the peer's, by the label of their row.
 ROWS: dict[str, tuple[Work, Work]] = {
     "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, False)),
@@ -181,8 +201,9 @@ def main(runs: int, write: bool) -> None:
             turns = [[work(cluster) for work in works] for _ in range(1 + runs)]
             ours, theirs = zip(*turns[1:], strict=True)
             rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
+        cpu = dict_cpu(cluster)
     heads = ["thousand records a second", "confluent-kafka", "Strandline", "times better"]
-    publish("clients", table(heads, rows), write=write)
+    publish("clients", table(heads, rows), table(HEADS, [cpu]), write=write)
 
 
 if __name__ == "__main__":

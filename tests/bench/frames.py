@@ -36,6 +36,10 @@ def main() -> None:
 
         topic = cluster.create_topic("flights", num_partitions=4)
         send("flights")
+        blobs = cluster.create_topic("blobs")
+        with cluster.producer() as producer:
+            for _ in range(40_000):
+                producer.send(blobs, bytes(10_000))
         rows = [
             row(
                 f"{flights.height:,} flights, {path.stat().st_size / 1e6:.0f} MB of JSON, to a frame",
@@ -52,6 +56,11 @@ def main() -> None:
             ),
             row(
                 "the frame to JSON", lambda: send("out"), polars=lambda: flights.write_ndjson(Path(folder, "out.jsonl"))
+            ),
+            row(
+                '400 MB of 10 kB values to Arrow, zero-copy (`binary="view"`)',
+                lambda: len(blobs.to_pyarrow(binary="view")),
+                **{"`to_pyarrow()`, which copies": lambda: len(blobs.to_pyarrow())},
             ),
         ]
     publish("frames", table(HEADS, rows), write="--write" in sys.argv)

@@ -218,22 +218,22 @@ def test_a_table_larger_than_the_buffer_is_waited_for(cluster: sl.Cluster, topic
     assert topic.record_count == 20_000
 
 
-def largest_batch(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_describe: bool = True) -> int:
-    """Send a large table, and return the bytes of the values in its largest batch."""
+def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_describe: bool = True) -> list[int]:
+    """Send a large table, and return the bytes of the values in each of its batches."""
     values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster() as cluster:
         topic, broker = cluster.create_topic("large", num_partitions=1, **of_topic), cluster.brokers[0]
         if not may_describe:
             broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
         broker.record_requests()
-        with cluster.producer(buffer_memory=2 << 20, linger_ms=10_000, **of_producer) as producer:
+        with cluster.producer(linger_ms=10_000, **{"buffer_memory": 2 << 20, **of_producer}) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
             # With `acks` 0 there is no answer to wait for.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
                 assert [message.value for message in itertools.islice(consumer, len(values))] == values
         batches = [request for request in broker.requests() if request.api == "Produce"]
     assert not any(batch.error for batch in batches)
-    return 1000 * max(batch.records or 0 for batch in batches)
+    return [1000 * (batch.records or 0) for batch in batches]
 
 
 @pytest.mark.parametrize(
@@ -243,6 +243,9 @@ def largest_batch(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_
         ({}, {"acks": 0}, True, 250_000),
         ({"max_message_bytes": 200_000}, {"acks": 0}, True, 50_000),
         ({"max_message_bytes": 20_000}, {"acks": 0}, True, 16_384),
+        ({"max_message_bytes": 10_000_000}, {"acks": 0, "max_request_size": 10_000_000}, True, 250_000),
+        ({}, {"acks": 0, "max_request_size": 400_000}, True, 100_000),
+        ({}, {"acks": 0, "buffer_memory": 600_000}, True, 150_000),
         ({}, {"batch_size": 16_384}, True, 16_384),
         ({}, {}, False, 16_384),
     ],
@@ -250,12 +253,19 @@ def largest_batch(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_
 def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
     of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
 ) -> None:
-    assert 0.9 * largest < largest_batch(of_topic, of_producer, may_describe=may_describe) <= largest
+    assert 0.9 * largest < max(batch_sizes(of_topic, of_producer, may_describe=may_describe)) <= largest
 
 
 @pytest.mark.parametrize(("limit", "least"), [(1_000_000, 225_000), (200_000, 45_000), (20_000, 14_000)])
 def test_acknowledged_batches_of_a_large_table_grow_within_the_limit_of_the_topic(limit: int, least: int) -> None:
-    assert least < largest_batch({"max_message_bytes": limit}, {"acks": 1}) <= limit
+    assert least < max(batch_sizes({"max_message_bytes": limit}, {"acks": 1})) <= limit
+
+
+@pytest.mark.parametrize(("limit", "grown"), [(1_000_000, 247_000), (200_000, 49_000)])
+def test_acknowledged_batches_grow_to_a_quarter_of_the_limit(limit: int, grown: int) -> None:
+    # No batch waits for a free request, so few are joined. Joining batches of 16 records cannot produce these sizes.
+    producer = {"acks": 1, "max_in_flight_requests_per_connection": 1000}
+    assert grown in batch_sizes({"max_message_bytes": limit}, producer)
 
 
 @pytest.mark.parametrize("acks", ["all", 0])
