@@ -39,6 +39,8 @@ nav:
       - send.md
       - consume.md
       - tables.md
+      - zero-copy.md
+      - notebooks.md
       - find.md
       - schemas.md
       - delivery.md

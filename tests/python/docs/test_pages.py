@@ -11,6 +11,7 @@ from support.manual import DOCS, FENCE, PAGES, blocks, name_of
 # Common search terms, and the page that each should lead to.
 SEARCH_TERMS = {
     "atomic": "transactions.md",
+    "backpressure": "send.md",
     "checkpoint": "architecture.md",
     "disaster recovery": "second-site.md",
     "event time": "late-rows.md",
@@ -19,6 +20,7 @@ SEARCH_TERMS = {
     "schema evolution": "schemas.md",
     "stream processing": "pipelines.md",
     "watermark": "late-rows.md",
+    "zero-copy": "zero-copy.md",
 }
 
 
