@@ -198,8 +198,8 @@ mod tests {
     #[tokio::test]
     async fn a_consumer_without_records_logs_the_reason_once() {
         // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
-        let _second = tracing::Dispatch::new(Notices(drop));
-        let _logs = tracing::subscriber::set_default(Notices(|sentence| LOGGED.lock().push(sentence)));
+        let _second = tracing::Dispatch::new(Notices(|_, _| ()));
+        let _logs = tracing::subscriber::set_default(Notices(|_, sentence| LOGGED.lock().push(sentence)));
         let (mut late, clock) = consumer(&[]);
         for _ in 0..2 {
             assert!(while_time_passes(&clock, late.poll(None, LONG)).await.unwrap().batches.is_empty());
