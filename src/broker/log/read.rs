@@ -137,16 +137,6 @@ impl LogReader {
         Ok(found((Bytes::new(), false)))
     }
 
-    /// Returns the first timestamp of the batch that contains `offset`, or `None` if there is no such batch before
-    /// `upper_bound`. Only its header is read.
-    ///
-    /// # Errors
-    /// As [`LogReader::read`].
-    pub fn batch_time(&self, offset: Offset, upper_bound: Offset) -> Result<Option<Timestamp>, ReadError> {
-        let read = self.read(offset, 0, upper_bound, true)?;
-        Ok(batches(&read.records).flatten().next().map(|batch| batch.first_timestamp()))
-    }
-
     /// Returns the first record at or after `timestamp`, or `None` if there is none.
     ///
     /// # Errors

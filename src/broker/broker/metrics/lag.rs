@@ -1,7 +1,7 @@
 //! How far consumer groups are behind their partitions, in records and in time.
 //!
 //! The number of records follows from the high watermark, which the partition's leader knows: each other leader gets one
-//! ListOffsets request. The age of the next record follows from the header of its batch. It is read from this broker's
+//! ListOffsets request. The age of the next record follows from batch headers, which are read from this broker's
 //! replica, or fetched from the leader if there is none here.
 //!
 //! The time of a batch is kept until the group commits another offset, and the reads of one call are limited
@@ -17,8 +17,8 @@ use strandline_coordinator::groups::admin::GroupProgress;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{Request, Str};
-use strandline_record::batches;
 
+use super::unread::{Unread, first_unread};
 use crate::partitions::Partitions;
 use crate::peers::other_brokers::OtherBrokers;
 
@@ -28,6 +28,8 @@ const READING: Duration = Duration::from_millis(250);
 const MAX_FETCHES: usize = 100;
 /// and their total size. A larger batch is only fetched if it is the first.
 const MAX_BYTES: i32 = 1 << 20;
+/// How far one call searches a local replica for the marker that ends a transaction, in bytes.
+const MARKER_SEARCH: usize = 16 << 20;
 /// How long another leader may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The timestamp for which ListOffsets returns the high watermark.
@@ -49,8 +51,8 @@ struct Progress {
     is_here: bool,
     /// The high watermark, if the leader is known and has answered.
     end: Option<Offset>,
-    /// The time of the batch at each committed offset, if it was found.
-    times: BTreeMap<Offset, Option<Timestamp>>,
+    /// What follows each committed offset, as far as it has been searched.
+    unread: BTreeMap<Offset, Unread>,
 }
 
 impl Lags {
@@ -61,24 +63,34 @@ impl Lags {
 
     /// Returns the age of the first record after a committed offset; `None` if it is unknown.
     pub(super) fn seconds(&self, id: &TopicPartition, committed: Offset) -> Option<f64> {
-        if self.records(id, committed)? == 0 {
-            return Some(0.0);
+        let progress = self.partitions.get(id)?;
+        let end = progress.end?;
+        match *progress.unread.get(&committed)? {
+            _ if committed >= end => Some(0.0),
+            Unread::NothingBefore(offset) => (offset >= end).then_some(0.0),
+            Unread::Record(time) | Unread::Undecided(time) => Some(self.now.saturating_sub(time).max(0) as f64 / 1e3),
         }
-        let since = self.time(id, committed)?;
-        Some(self.now.saturating_sub(since).max(0) as f64 / 1e3)
     }
 
-    fn time(&self, id: &TopicPartition, committed: Offset) -> Option<Timestamp> {
-        *self.partitions.get(id)?.times.get(&committed)?
+    /// Returns the part of a search result that stays true for the next call.
+    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> Unread {
+        let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
+        match progress.and_then(|progress| progress.unread.get(&committed)) {
+            None | Some(Unread::Undecided(_)) => Unread::NothingBefore(committed),
+            Some(known) => *known,
+        }
     }
 }
 
 impl Progress {
-    /// Returns the committed offsets with an unread record whose time is missing.
-    fn missing(&self) -> Vec<Offset> {
+    /// Returns each committed offset whose search is incomplete, with the offset at which the search resumes.
+    fn missing(&self) -> Vec<(Offset, Offset)> {
         let end = self.end.unwrap_or(0);
-        let missing = self.times.iter().filter(|(offset, time)| **offset < end && time.is_none());
-        missing.map(|(offset, _)| *offset).collect()
+        let missing = self.unread.iter().filter_map(|(committed, unread)| match unread {
+            Unread::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
+            _ => None,
+        });
+        missing.collect()
     }
 }
 
@@ -108,11 +120,11 @@ impl LagFinder<'_> {
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
                     let is_here = partition.replicas.contains(&self.partitions.node.id);
                     let (topic_id, leader) = (topic.id, partition.leader);
-                    let progress = Progress { topic_id, leader, is_here, end: None, times: BTreeMap::new() };
+                    let progress = Progress { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
                     partitions.insert(id.clone(), progress);
                 }
                 if let Some(progress) = partitions.get_mut(id) {
-                    progress.times.insert(*committed, before.time(id, *committed));
+                    progress.unread.insert(*committed, before.lasting(id, progress.topic_id, *committed));
                 }
             }
         });
@@ -154,7 +166,7 @@ impl LagFinder<'_> {
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
             // Retention may have removed a record whose time is known.
             let start = self.partitions.replicas.offsets(id).0;
-            progress.times.iter_mut().filter(|(offset, _)| **offset < start).for_each(|(_, time)| *time = None);
+            progress.unread.range_mut(..start).for_each(|(_, unread)| *unread = Unread::NothingBefore(start));
             let missing = progress.missing();
             if missing.is_empty() {
                 continue;
@@ -165,9 +177,21 @@ impl LagFinder<'_> {
             // A failure is logged there.
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
             let (log, end) = (partition.log_reader(), progress.end.unwrap_or(0));
-            for offset in missing {
-                let time = log.batch_time(offset.max(partition.local_log_start_offset()), end);
-                progress.times.insert(offset, time.ok().flatten());
+            for (committed, offset) in missing {
+                let offset = offset.max(partition.local_log_start_offset());
+                // Without transactions, the first batch decides.
+                for max_bytes in [0, MARKER_SEARCH] {
+                    let Ok(read) = log.read(offset, max_bytes, end, true) else { break };
+                    // Records before the local log are in the object store, so an empty read proves nothing.
+                    if read.records.is_empty() {
+                        break;
+                    }
+                    let unread = first_unread(&read.records, offset);
+                    progress.unread.insert(committed, unread);
+                    if matches!(unread, Unread::Record(_)) {
+                        break;
+                    }
+                }
             }
             // Other tasks of this thread may run.
             tokio::task::yield_now().await;
@@ -180,26 +204,27 @@ impl LagFinder<'_> {
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
             let of_leader = wanted.entry(progress.leader).or_default();
             // One offset for each partition, because a fetch names a partition once.
-            if let Some(offset) = progress.missing().first().filter(|_| of_leader.len() < MAX_FETCHES) {
+            if let Some((_, offset)) = progress.missing().first().filter(|_| of_leader.len() < MAX_FETCHES) {
                 of_leader.push((id, progress.topic_id, *offset));
             }
         }
         wanted.retain(|_, wanted| !wanted.is_empty());
         let asking = wanted.into_iter().map(|(leader, wanted)| self.fetch_batches(leader, wanted));
         let found: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
-        for (id, offset, time) in found {
+        for (id, offset, unread) in found {
             if let Some(progress) = partitions.get_mut(&id) {
-                progress.times.insert(offset, Some(time));
+                let searches = progress.unread.values_mut().filter(|known| **known == Unread::NothingBefore(offset));
+                searches.for_each(|known| *known = unread);
             }
         }
     }
 
-    /// Returns the times of the batches at these offsets, as far as they fit into one response.
+    /// Returns what follows these offsets, as far as their batches fit into one response.
     async fn fetch_batches(
         &self,
         leader: NodeId,
         wanted: Vec<(&TopicPartition, Uuid, Offset)>,
-    ) -> Vec<(TopicPartition, Offset, Timestamp)> {
+    ) -> Vec<(TopicPartition, Offset, Unread)> {
         let topic = |(id, topic_id, offset): &(&TopicPartition, Uuid, Offset)| {
             let partition = FetchPartition {
                 partition: id.partition,
@@ -222,8 +247,7 @@ impl LagFinder<'_> {
                 });
                 let Some((id, _, offset)) = requested else { continue };
                 let records = partition.records.as_ref().map_or(&[][..], |records| records);
-                let next = batches(records).flatten().find(|batch| batch.last_offset() >= *offset);
-                times.extend(next.map(|batch| ((*id).clone(), *offset, batch.first_timestamp())));
+                times.push(((*id).clone(), *offset, first_unread(records, *offset)));
             }
         }
         times

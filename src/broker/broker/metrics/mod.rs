@@ -20,6 +20,7 @@ mod meter;
 mod partitions;
 mod process;
 mod tiered;
+mod unread;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,0 +1,42 @@
+//! Finds the first record that a consumer group has yet to read. Transaction markers and aborted records do not count.
+
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_record::{Batch, EndTxnMarker, batches};
+
+/// What follows a committed offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unread {
+    /// A record with this timestamp.
+    Record(Timestamp),
+    /// A record whose transaction may still be aborted.
+    Undecided(Timestamp),
+    /// No record before this offset.
+    NothingBefore(Offset),
+}
+
+/// Returns what follows `offset` in these batches.
+pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> Unread {
+    // The first batch of each transaction, in log order, and whether it is known to be committed.
+    let mut candidates: Vec<(Batch<'_>, bool)> = Vec::new();
+    let mut next = offset;
+    for batch in batches(bytes).map_while(Result::ok).filter(|batch| batch.last_offset() >= offset) {
+        next = batch.next_offset();
+        let producer = batch.producer_id();
+        let known = candidates.iter().position(|(first, _)| first.producer_id() == producer);
+        match (EndTxnMarker::read(&batch).ok().flatten(), known) {
+            (Some(marker), Some(index)) if marker.committed => candidates[index].1 = true,
+            (Some(_), Some(index)) if !candidates[index].1 => {
+                candidates.remove(index);
+            }
+            (None, None) if !batch.is_control() && batch.record_count() > 0 => {
+                let is_committed = !batch.is_transactional();
+                candidates.push((batch, is_committed));
+            }
+            _ => {}
+        }
+        if let Some((first, true)) = candidates.first() {
+            return Unread::Record(first.first_timestamp());
+        }
+    }
+    candidates.first().map_or(Unread::NothingBefore(next), |(first, _)| Unread::Undecided(first.first_timestamp()))
+}
