@@ -1,7 +1,6 @@
 //! `strandline mirror run | status | promote | failover`: a live copy of another cluster.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +14,8 @@ use strandline_client::Connector;
 use strandline_common::datetime;
 use strandline_common::ids::Offset;
 use strandline_config::Scope;
+use strandline_metrics::table::Kind;
+use strandline_metrics::text::write_metric;
 use strandline_mirror::{MirrorError, Options, Run, Start, Status, Summary, failover};
 use strandline_network::Network;
 use strandline_scan::scan::Position;
@@ -188,18 +189,20 @@ async fn copy(
     Ok(())
 }
 
-/// Returns the status in Prometheus' text format. The name of a topic needs no escapes.
+/// Returns the status in the Prometheus text format.
 fn metrics_of(run: &Run) -> String {
     let status = run.status();
-    let mut page =
-        format!("# TYPE strandline_mirror_records counter\nstrandline_mirror_records_total {}\n", status.copied);
+    let mut page = String::new();
+    let copied = [(Vec::new(), status.copied as f64)];
+    write_metric(&mut page, "strandline_mirror_records_total", Kind::Counter, "Records copied.", copied);
     let name = "strandline_mirror_last_round_timestamp_seconds";
-    // Writing to a string cannot fail.
-    let _ = writeln!(page, "# TYPE {name} gauge\n{name} {}", status.last_round / 1000);
-    page.push_str("# TYPE strandline_mirror_lag gauge\n");
+    let last_round = [(Vec::new(), (status.last_round / 1000) as f64)];
+    write_metric(&mut page, name, Kind::Gauge, "Time of the last complete round.", last_round);
+    let mut lags = Vec::new();
     for (topic, (state, lag)) in &status.topics {
-        let _ = writeln!(page, "strandline_mirror_lag{{topic={topic:?},state={:?}}} {lag}", state.name());
+        lags.push((vec![("topic", &**topic), ("state", state.name())], *lag as f64));
     }
+    write_metric(&mut page, "strandline_mirror_lag", Kind::Gauge, "Offsets not copied yet.", lags);
     page
 }
 

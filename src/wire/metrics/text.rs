@@ -61,14 +61,32 @@ pub fn encode(samples: &Samples, format: Format) -> String {
         let Row { name, kind, text: help, .. } = metric.row();
         // In the older format, the suffix of counters is part of the name.
         let suffix = if format == Format::Prometheus && *kind == Kind::Counter { "_total" } else { "" };
-        // Writing to a String cannot fail.
-        let _ = write!(text, "# TYPE {name}{suffix} {kind}\n# HELP {name}{suffix} {help}\n");
+        write_header(&mut text, name, suffix, *kind, help);
         samples.for_each(|line| write_line(&mut text, &line));
     }
     if format == Format::OpenMetrics {
         text.push_str("# EOF\n");
     }
     text
+}
+
+/// Appends a metric that is not in the broker's table, in [`Format::Prometheus`]. Each sample has labels and a value.
+pub fn write_metric<'a>(
+    text: &mut String,
+    name: &'static str,
+    kind: Kind,
+    help: &str,
+    samples: impl IntoIterator<Item = (Vec<(&'static str, &'a str)>, f64)>,
+) {
+    write_header(text, name, "", kind, help);
+    for (labels, value) in samples {
+        write_line(text, &SampleLine { name, suffix: "", labels, value, kind });
+    }
+}
+
+fn write_header(text: &mut String, name: &str, suffix: &str, kind: Kind, help: &str) {
+    // Writing to a String cannot fail.
+    let _ = write!(text, "# TYPE {name}{suffix} {kind}\n# HELP {name}{suffix} {help}\n");
 }
 
 fn write_line(text: &mut String, line: &SampleLine<'_>) {
