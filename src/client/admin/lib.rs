@@ -21,6 +21,7 @@
 //! | [`replicas`] | the log end offset of each replica |
 //! | `soon` | offsets of many partitions, as far as their leaders answer soon |
 //! | [`transactions`] | list, describe and abort transactions |
+//! | [`jobs`] | publish and list job status; delete jobs |
 //! | [`doctor`] | find out why a client reads or writes nothing |
 //! | [`quorum`] | the controllers: voters, observers and their log end offsets |
 //!
@@ -36,6 +37,7 @@ pub mod delegation_tokens;
 pub mod doctor;
 pub mod groups;
 pub mod health;
+pub mod jobs;
 pub mod nodes;
 pub mod over_time;
 pub mod quorum;
@@ -55,6 +57,7 @@ mod within_quota;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
@@ -76,6 +79,8 @@ pub struct Admin {
     /// `default.api.timeout.ms`
     timeout: Duration,
     counts: record_counts::RecordCounts,
+    /// Whether the cluster has permanently rejected DescribeQuorum.
+    is_quorum_hidden: AtomicBool,
 }
 
 impl Admin {
@@ -93,7 +98,12 @@ impl Admin {
 
     /// Creates an admin client that uses these connections. Each call takes at most `timeout`.
     pub fn with_network(network: Arc<Network>, timeout: Duration) -> Admin {
-        Admin { network, timeout, counts: record_counts::RecordCounts::default() }
+        Admin {
+            network,
+            timeout,
+            counts: record_counts::RecordCounts::default(),
+            is_quorum_hidden: AtomicBool::new(false),
+        }
     }
 
     /// Returns the connections to its cluster.

@@ -29,6 +29,7 @@ use super::topics::similar;
 use crate::Admin;
 use crate::configs::Resource;
 use crate::health::ClusterHealth;
+use crate::jobs::{Listing, STATE_SUFFIX};
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
@@ -143,7 +144,8 @@ impl<'a> Examination<'a> {
                 None => None,
             }
         };
-        let (quorum, group) = tokio::join!(self.quorum(), group);
+        let (quorum, group, jobs) = tokio::join!(self.quorum(), group, self.jobs(view));
+        facts.jobs = jobs;
         (facts.quorum, facts.group) = (Some(quorum), group);
         // The committed offsets were requested before the ends of the partitions, and so cannot be beyond them.
         facts.topics = self.topics(view, facts.group.as_ref()).await;
@@ -183,6 +185,15 @@ impl<'a> Examination<'a> {
             (broker.id, tried)
         });
         join_all(each).await
+    }
+
+    /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
+    async fn jobs(&self, view: &ClusterView) -> Option<Result<Listing>> {
+        if self.question.reader.is_some() || !view.topics.keys().any(|topic| topic.ends_with(STATE_SUFFIX)) {
+            return None;
+        }
+        let left = self.deadline.saturating_sub(self.clock().monotonic());
+        Some(self.admin.list_jobs(None, LIMIT.min(left)).await)
     }
 
     async fn quorum(&self) -> Result<Observed> {

@@ -13,9 +13,10 @@ use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 
 use super::report::Report;
-use super::{addresses, groups, nodes, quorum, reader, topics, transactions};
+use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions};
 use crate::groups::GroupDescription;
 use crate::health::ClusterHealth;
+use crate::jobs::Listing;
 use crate::quorum::Quorum;
 use crate::share_groups::Jobs;
 
@@ -44,6 +45,8 @@ pub(super) struct Facts {
     pub(super) transactions: Vec<OpenTransaction>,
     /// The group in question.
     pub(super) group: Option<GroupFacts>,
+    /// The jobs; `None` if they were not requested.
+    pub(super) jobs: Option<Result<Listing>>,
     /// The consumer that receives nothing.
     pub(super) reader: Option<Reader>,
 }
@@ -187,6 +190,7 @@ impl Facts {
             topics::judge(self, &mut report);
             transactions::judge(self, &mut report);
             groups::judge(self, &mut report);
+            jobs::judge(self, &mut report);
             reader::judge(self, &mut report);
         }
         report.sorted()

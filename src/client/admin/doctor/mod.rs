@@ -7,13 +7,14 @@
 //! |---|---|
 //! | `examination` | the requests, which collect the facts |
 //! | `facts` | the facts: plain data |
-//! | `addresses`, `nodes`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `reader` | the judgement of the facts, without I/O |
+//! | `addresses`, `nodes`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `jobs`, `reader` | the judgement of the facts, without I/O |
 //! | `report` | the findings and their codes |
 
 mod addresses;
 mod examination;
 mod facts;
 mod groups;
+mod jobs;
 mod nodes;
 mod quorum;
 mod reader;

@@ -1,0 +1,178 @@
+//! Deletes what a job created in the cluster. The caller removes database objects between planning and deleting.
+//!
+//! Crash: the state topic is deleted last, so an interrupted deletion can be repeated.
+
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use serde_json::json;
+use strandline_common::ids::TopicPartition;
+use strandline_connection::ClientError;
+use strandline_protocol::ErrorCode;
+
+use super::{Job, state_topic};
+use crate::Admin;
+
+/// Why a job cannot be deleted.
+#[derive(Debug)]
+pub enum DeleteError {
+    /// The deletion is not allowed; the message says what to do.
+    Rejected(String),
+    /// A request failed.
+    Client(ClientError),
+}
+
+impl From<ClientError> for DeleteError {
+    fn from(error: ClientError) -> DeleteError {
+        DeleteError::Client(error)
+    }
+}
+
+impl fmt::Display for DeleteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DeleteError::Rejected(message) => f.write_str(message),
+            DeleteError::Client(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+/// A checked plan to delete a job.
+#[derive(Debug)]
+pub struct Deletion {
+    /// The job.
+    pub job: Job,
+    topics: Vec<String>,
+    /// Watermark topics that other jobs still use. Their readers must stop waiting for this pipeline.
+    shared_watermarks: Vec<String>,
+    /// The topic of rejected rows, if it is deleted only when empty.
+    rejected: Option<String>,
+}
+
+impl Deletion {
+    fn new(job: Job, others: &[Job], with_outputs: bool) -> Result<Deletion, DeleteError> {
+        let title = format!("{} {:?}", job.report.kind, job.name);
+        if job.report.state.is_active() {
+            let state = job.report.state.name();
+            let host = job.report.host.as_deref().unwrap_or("another host");
+            return Err(DeleteError::Rejected(format!(
+                "cannot delete {title} while it is {state} on {host}: stop it first (a killed job can be deleted once \
+                 it is listed as lost)"
+            )));
+        }
+        let mut topics = Vec::from_iter(job.owned.changelogs.iter().cloned());
+        let mut shared_watermarks = Vec::new();
+        for output in &job.owned.outputs {
+            let writer = others.iter().find(|other| other.owned.outputs.contains(output));
+            let has_reader = others.iter().any(|other| other.report.inputs.contains(output));
+            if with_outputs && let Some(writer) = writer {
+                return Err(DeleteError::Rejected(format!(
+                    "cannot delete the outputs of {title}: job {:?} also writes topic {output:?}. Delete the job \
+                     without its outputs",
+                    writer.name
+                )));
+            }
+            if with_outputs {
+                topics.push(output.clone());
+            }
+            if with_outputs || (writer.is_none() && !has_reader) {
+                topics.extend(job.watermark_topic(output));
+            } else {
+                shared_watermarks.extend(job.watermark_topic(output));
+            }
+        }
+        let mut rejected = job.owned.rejected.clone();
+        if with_outputs {
+            topics.extend(rejected.take());
+        }
+        Ok(Deletion { job, topics, shared_watermarks, rejected })
+    }
+}
+
+/// Treats an error with this code as success.
+fn unless_missing<T>(result: Result<T, ClientError>, code: ErrorCode) -> Result<(), ClientError> {
+    match result {
+        Err(error) if error.code() != Some(code) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+impl Admin {
+    /// Checks that a job can be deleted, and changes nothing. Returns `None` if there is no such job.
+    ///
+    /// # Errors
+    /// [`DeleteError::Rejected`] if the job is active, or shares an output that would be deleted.
+    pub fn plan_job_deletion<'a>(
+        &'a self,
+        name: &'a str,
+        with_outputs: bool,
+    ) -> BoxFuture<'a, Result<Option<Deletion>, DeleteError>> {
+        Box::pin(async move {
+            let mut listing = self.list_jobs(None, self.timeout).await?;
+            if let Some((_, error)) = listing.unreadable.into_iter().find(|(topic, _)| *topic == state_topic(name)) {
+                return Err(error.into());
+            }
+            let Some(index) = listing.jobs.iter().position(|job| job.name == name) else { return Ok(None) };
+            let job = listing.jobs.remove(index);
+            Deletion::new(job, &listing.jobs, with_outputs).map(Some)
+        })
+    }
+
+    /// Deletes a job's topics and its consumer group.
+    ///
+    /// # Errors
+    /// The errors of the requests.
+    pub fn delete_job(&self, deletion: Deletion) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            let Deletion { job, mut topics, shared_watermarks, rejected } = deletion;
+            if job.has_checkpoint {
+                // The open transaction of a killed job would block readers of its outputs until it timed out.
+                let aborted = self.abort_transaction(&job.name).await;
+                if !aborted.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UNSUPPORTED_VERSION)) {
+                    unless_missing(aborted, ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
+                }
+            }
+            let view = self.network.view();
+            let retirement = json!({"format": 1, "pipeline": job.name}).to_string();
+            for topic in &shared_watermarks {
+                if view.topics.contains_key(topic.as_str()) {
+                    self.append(topic, &job.name, &retirement).await?;
+                }
+            }
+            if let Some(topic) = rejected
+                && self.is_empty_topic(&topic).await?
+            {
+                topics.push(topic);
+            }
+            self.delete_job_group(&job).await?;
+            topics.retain(|topic| view.topics.contains_key(topic.as_str()));
+            topics.push(state_topic(&job.name));
+            for topic in topics {
+                for (_, result) in self.delete_topics(&[topic]).await? {
+                    unless_missing(result, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn delete_job_group(&self, job: &Job) -> Result<(), ClientError> {
+        let commits_offsets = job.report.kind != "capture";
+        if commits_offsets && self.is_job_group(&job.name, &job.report.kind, job.is_legacy).await? {
+            for (_, result) in self.delete_groups(std::slice::from_ref(&job.name)).await? {
+                unless_missing(result, ErrorCode::GROUP_ID_NOT_FOUND)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_empty_topic(&self, topic: &str) -> Result<bool, ClientError> {
+        let partitions = self.network.view().topics.get(topic).map_or(0, |topic| topic.partitions.len());
+        for index in 0..partitions as i32 {
+            if !self.log_range(&TopicPartition::new(topic, index)).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,106 @@
+//! Measures lag: the committed records between a job's positions and the current ends of its inputs.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::metadata::TopicView;
+
+use super::status::is_topic;
+use super::{Job, Report};
+use crate::Admin;
+use crate::configs::Resource;
+use crate::record_counts::OffsetRange;
+
+type Topics = HashMap<String, Arc<TopicView>>;
+
+/// Returns the unread ranges of a job's inputs, or `None` if one is unknown.
+fn unread(report: &Report, topics: &Topics, logs: &HashMap<TopicPartition, Range<Offset>>) -> Option<Vec<OffsetRange>> {
+    let mut ranges = Vec::new();
+    for input in report.inputs.iter().filter(|input| is_topic(input)) {
+        let indexes = match report.partitions.get(input) {
+            Some(indexes) => indexes.clone(),
+            None => (0..topics.get(input)?.partitions.len() as i32).collect(),
+        };
+        for index in indexes {
+            let partition = TopicPartition::new(input, index);
+            let log = logs.get(&partition)?;
+            let position = report.positions.get(input).and_then(|offsets| offsets.get(&index)).copied();
+            ranges.push((partition, position.unwrap_or(0).max(log.start), log.end));
+        }
+    }
+    Some(ranges)
+}
+
+impl Admin {
+    /// Measures the lag of these jobs. A lag that cannot be measured `within` the limit stays absent.
+    pub fn add_job_lags<'a>(&'a self, jobs: &'a mut [Job], within: Duration) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let measuring = async {
+                self.measure_lags(jobs, within / 3).await;
+                Ok(())
+            };
+            // A timeout leaves the lags absent.
+            let _ = self.limited("the lag of jobs", within, measuring).await;
+        })
+    }
+
+    /// Measures the lag of a run in this process.
+    pub async fn job_lag(&self, report: Report, within: Duration) -> Option<i64> {
+        let mut jobs = [Job { report, ..Job::default() }];
+        self.add_job_lags(&mut jobs, within).await;
+        jobs[0].report.lag
+    }
+
+    async fn measure_lags(&self, jobs: &mut [Job], step_limit: Duration) {
+        let mut names = BTreeSet::new();
+        for job in &*jobs {
+            names.extend(job.report.inputs.iter().filter(|input| is_topic(input)).cloned());
+        }
+        let Ok(described) = self.describe_topics(&Vec::from_iter(names)).await else { return };
+        let topics: Topics = described.into_iter().filter_map(|(name, topic)| Some((name, topic.ok()?))).collect();
+        let mut partitions = Vec::new();
+        for (name, topic) in &topics {
+            partitions.extend((0..topic.partitions.len() as i32).map(|index| TopicPartition::new(name, index)));
+        }
+        let logs = self.log_ranges(&partitions, true, step_limit).await;
+        let mut measurable = Vec::new();
+        let mut distinct = BTreeSet::new();
+        for job in jobs {
+            if !job.report.positions.is_empty()
+                && let Some(ranges) = unread(&job.report, &topics, &logs)
+                && self.has_same_inputs(job, &topics).await
+            {
+                distinct.extend(ranges.iter().cloned());
+                measurable.push((job, ranges));
+            }
+        }
+        let distinct = Vec::from_iter(distinct);
+        let counts = self.count_records(&distinct, step_limit).await;
+        let counts: HashMap<_, _> = distinct.into_iter().zip(counts).collect();
+        for (job, ranges) in measurable {
+            job.report.lag = ranges.iter().map(|range| counts.get(range).copied()).sum();
+        }
+    }
+
+    /// Returns whether every input is the topic that the positions refer to, or a mirror of it.
+    async fn has_same_inputs(&self, job: &Job, topics: &Topics) -> bool {
+        for (name, id) in &job.topic_ids {
+            let has_changed = topics.get(name).is_some_and(|topic| topic.id.to_string() != *id);
+            if has_changed && !self.is_mirror_of(name, id).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn is_mirror_of(&self, topic: &str, id: &str) -> bool {
+        let described = self.describe_configs(&[Resource::Topic(topic.to_owned())], false).await;
+        let configs = described.ok().and_then(|mut each| each.pop()?.1.ok()).unwrap_or_default();
+        let mut origins = configs.iter().filter(|config| config.name == "mirror.origin");
+        origins.any(|config| config.value.as_ref().is_some_and(|ids| ids.contains(id)))
+    }
+}

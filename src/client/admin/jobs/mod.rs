@@ -1,0 +1,62 @@
+//! Job status: the one implementation behind Python, the command line, the console and the doctor.
+//!
+//! A job (a pipeline, view, export, capture or sink) runs in Python. Partition 0 of its compacted topic `NAME-state` holds
+//! two kinds of JSON record:
+//!
+//! | key | record | written |
+//! |---|---|---|
+//! | `NAME` | a checkpoint; sinks have none | inside the job's data transaction |
+//! | `status/N` | a status | outside transactions, on each state change and as a heartbeat |
+//!
+//! | file | contents |
+//! |---|---|
+//! | `status`, `checkpoint` | the two record formats |
+//! | `tail` | finds the current status and checkpoint, without I/O |
+//! | `job` | combines both into what users see, without I/O |
+//! | `read`, `publish`, `lag`, `delete` | the requests |
+//! | `group` | whether the consumer group `NAME` belongs to the job |
+
+mod checkpoint;
+mod delete;
+mod group;
+mod job;
+mod lag;
+mod publish;
+mod read;
+mod status;
+mod tail;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strandline_common::ids::Offset;
+use strandline_connection::{ClientError, Result};
+
+pub use delete::{DeleteError, Deletion};
+pub use job::Job;
+pub use publish::{Outcome, Published, Update};
+pub use read::Listing;
+pub use status::{Report, State};
+
+use crate::Admin;
+
+/// The offsets before which a job's output reflects every record, by topic and partition.
+pub type Positions = BTreeMap<String, BTreeMap<i32, Offset>>;
+
+pub(crate) const STATE_SUFFIX: &str = "-state";
+
+fn state_topic(name: &str) -> String {
+    format!("{name}{STATE_SUFFIX}")
+}
+
+impl Admin {
+    /// Returns the result of `work`, or a timeout error after `within`.
+    async fn limited<T>(&self, what: &str, within: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            result = work => result,
+            () = self.network.connector().clock.sleep(within) => {
+                Err(ClientError::timeout(what, within).because(self.network.trouble()))
+            }
+        }
+    }
+}

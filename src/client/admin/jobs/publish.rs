@@ -1,0 +1,162 @@
+//! Publishes a job's status. Every write follows a read, which decides whether the run may still speak for the job.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_connection::ClientError;
+use strandline_network::Purpose;
+use strandline_network::offsets::retrying;
+use strandline_protocol::Records;
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_record::{BatchBuilder, BatchOptions};
+
+use super::status::{Status, is_topic};
+use super::tail::Tail;
+use super::{Job, Report, State, state_topic};
+use crate::{Admin, outcome, unanswered};
+
+/// A status that a run wants to publish.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Update {
+    report: Report,
+    /// The milliseconds since the run's last success.
+    success_age_ms: Option<i64>,
+    /// Whether the run has saved its id in the job's checkpoint.
+    is_owner: bool,
+    /// Whether it has done so since its last status. This decides for sinks, whose checkpoint is in a database.
+    takes_over: bool,
+}
+
+/// Whether a status was written, or why not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    /// The status was written.
+    Written,
+    /// The state topic does not exist.
+    Missing,
+    /// The state topic belongs to a user or to another kind of job.
+    Foreign,
+    /// Another run is active, and this one has not taken over.
+    Deferred,
+    /// Another run or a reset has taken over.
+    Superseded,
+}
+
+/// The result of [`Admin::publish_job_status`].
+#[derive(Debug, Serialize)]
+pub struct Published {
+    outcome: Outcome,
+    /// The job's owner before this update.
+    owner: Option<String>,
+}
+
+/// Returns the status that follows `tail`, or the reason not to write one.
+fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) -> Result<Status, Outcome> {
+    let mut report = update.report.clone();
+    let newest = tail.pending.as_ref().or(tail.checkpoint.as_ref());
+    if tail.is_foreign || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
+        return Err(Outcome::Foreign);
+    }
+    let mut status = tail.status.clone().unwrap_or_default();
+    status.owned = tail.owned();
+    if update.is_owner {
+        let owned_before = status.owner.as_ref() == Some(&report.run);
+        let is_current = match newest {
+            Some(checkpoint) => checkpoint.run.as_ref() == Some(&report.run),
+            None => owned_before || update.takes_over,
+        };
+        if !is_current {
+            return Err(Outcome::Superseded);
+        }
+        status.generation = status.generation.saturating_add(u64::from(!owned_before));
+        status.owner = Some(report.run.clone());
+        status.owned.outputs = report.outputs.iter().filter(|output| is_topic(output)).cloned().collect();
+        status.owned.rejected = report.rejected.clone().or(status.owned.rejected);
+    } else if let Some(job) = job {
+        let is_busy = job.report.state.is_active() && job.report.run != report.run;
+        if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
+            return Err(Outcome::Deferred);
+        }
+        report.positions.clone_from(&job.report.positions);
+        if job.owner.is_some() {
+            // The positions refer to the owner's inputs, which this run may not have resolved.
+            report.inputs.clone_from(&job.report.inputs);
+            report.partitions.clone_from(&job.report.partitions);
+            report.details.clone_from(&job.report.details);
+        }
+    }
+    let own_success = update.success_age_ms.map(|age| now.saturating_sub(age));
+    Ok(Status {
+        report,
+        time: now,
+        last_success: own_success.or(job.and_then(|job| job.last_success)),
+        seen: tail.seen,
+        checkpoint: tail.checkpoint.as_ref().map(|checkpoint| checkpoint.offset),
+        ..status
+    })
+}
+
+impl Admin {
+    /// Publishes a run's status, unless the run may not speak for the job. This never creates a topic.
+    ///
+    /// # Errors
+    /// The errors of the requests, or a timeout after `within`.
+    pub fn publish_job_status<'a>(
+        &'a self,
+        name: &'a str,
+        update: &'a Update,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Published, ClientError>> {
+        Box::pin(retrying(&self.network, within, move || self.publish_once(name, update)))
+    }
+
+    async fn publish_once(&self, name: &str, update: &Update) -> Result<Published, ClientError> {
+        let topic = state_topic(name);
+        let mut names: Vec<String> = update.report.positions.keys().cloned().collect();
+        names.push(topic.clone());
+        let mut described = self.describe_topics(&names).await?;
+        if let Some((_, Err(error))) = described.pop() {
+            let missing = Published { outcome: Outcome::Missing, owner: None };
+            return if error.is_missing_topic() { Ok(missing) } else { Err(error) };
+        }
+        let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
+        let tail = tail?;
+        let job = Job::new(name, &tail, now);
+        let owner = job.as_ref().and_then(|job| job.owner.clone());
+        let mut status = match next_status(&tail, job.as_ref(), update, now) {
+            Ok(status) => status,
+            Err(outcome) => return Ok(Published { outcome, owner }),
+        };
+        // A failing job may be failing because its input was recreated, so it keeps the earlier ids.
+        if update.is_owner && matches!(update.report.state, State::Running | State::Stopped) {
+            let ids = described.into_iter().filter_map(|(input, found)| Some((input, found.ok()?.id.to_string())));
+            status.topic_ids = ids.collect();
+        }
+        let value = serde_json::to_string(&status).map_err(|error| ClientError::invalid(error.to_string()))?;
+        self.append(&topic, &status.key(), &value).await?;
+        Ok(Published { outcome: Outcome::Written, owner })
+    }
+
+    /// Appends one record to partition 0 of a topic whose metadata is known.
+    pub(super) async fn append(&self, topic: &str, key: &str, value: &str) -> Result<(), ClientError> {
+        let context = || format!("write to topic {topic}");
+        let view = self.network.view();
+        let partition = TopicPartition::new(topic, 0);
+        let (leader, _) = view.leader_or_error(&partition).map_err(|code| ClientError::kafka(code, context()))?;
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let now = self.network.connector().clock.now();
+        builder.append(now, Some(key.as_bytes()), Some(value.as_bytes()), std::iter::empty());
+        let batch = builder.build().map_err(|cause| ClientError::Batch { partition, cause })?;
+        let partition_data = vec![PartitionProduceData { records: Some(Records(batch)), ..Default::default() }];
+        let topic_data = vec![TopicProduceData { name: topic.into(), topic_id: view.topic_id(topic), partition_data }];
+        let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: self.timeout_ms(), topic_data };
+        // The write waits for replicas. An admin client joins no group, so this connection delays nothing else.
+        let response = self.network.connection_for(leader, Purpose::Join).await?.call(&request).await?;
+        let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
+        let answer = answer.ok_or_else(|| unanswered(context()))?;
+        outcome(answer.error_code, answer.error_message.as_ref(), context, ())
+    }
+}

@@ -1,0 +1,179 @@
+//! Reads state topics.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_network::fetch::FetchBatches;
+use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_record::batches;
+
+use super::tail::{Search, Tail};
+use super::{Job, STATE_SUFFIX, state_topic};
+use crate::Admin;
+
+/// The number of state topics that are read concurrently.
+const CONCURRENCY: usize = 32;
+/// The fetch size per wanted offset, in bytes.
+const BYTES_PER_OFFSET: i32 = 2 << 10;
+/// How long to wait for the controller's clock.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The jobs of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Listing {
+    /// The jobs, sorted by name.
+    pub jobs: Vec<Job>,
+    /// The topics ending in `-state` that could not be read, with the reason.
+    pub unreadable: Vec<(String, ClientError)>,
+}
+
+impl Admin {
+    /// Lists the jobs with these names, or all jobs. Call [`Admin::add_job_lags`] to measure their lag.
+    ///
+    /// # Errors
+    /// The errors of the metadata request. State topics that cannot be read `within` the limit are part of the result.
+    pub fn list_jobs<'a>(&'a self, names: Option<&'a [String]>, within: Duration) -> BoxFuture<'a, Result<Listing>> {
+        Box::pin(async move {
+            let clock = &self.network.connector().clock;
+            let deadline = clock.monotonic() + within;
+            let names = self.limited("the list of jobs", within, self.candidates(names)).await?;
+            let mut listing = Listing::default();
+            if names.is_empty() {
+                return Ok(listing);
+            }
+            // The time is read first, so that a slow listing cannot make a heartbeat look overdue.
+            let partitions: Vec<_> = names.iter().map(|name| state_partition(name)).collect();
+            let (now, logs) = tokio::join!(self.cluster_time(), self.log_ranges(&partitions, false, within / 2));
+            let logs = &logs;
+            let reads = names.into_iter().map(|name: String| async move {
+                let reading = self.read_tail(&name, logs.get(&state_partition(&name)).cloned());
+                let tail = self.limited("the job's status", deadline.saturating_sub(clock.monotonic()), reading).await;
+                (name, tail)
+            });
+            let tails: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENCY).collect().await;
+            for (name, tail) in tails {
+                match tail {
+                    Ok(tail) => listing.jobs.extend(Job::new(&name, &tail, now)),
+                    Err(error) if error.is_missing_topic() => {}
+                    Err(error) => listing.unreadable.push((state_topic(&name), error)),
+                }
+            }
+            listing.jobs.sort_by(|a, b| a.name.cmp(&b.name));
+            listing.unreadable.sort_by(|a, b| a.0.cmp(&b.0));
+            Ok(listing)
+        })
+    }
+
+    /// Returns the names that may have a state topic.
+    async fn candidates(&self, names: Option<&[String]>) -> Result<Vec<String>> {
+        let mut topics = Vec::new();
+        if let Some(names) = names {
+            let wanted: Vec<_> = names.iter().map(|name| state_topic(name)).collect();
+            for (topic, described) in self.describe_topics(&wanted).await? {
+                if !described.is_err_and(|error| error.is_missing_topic()) {
+                    topics.push(topic);
+                }
+            }
+        } else {
+            let all = self.list_topics(false).await?;
+            topics.extend(all.iter().map(|topic| topic.name.to_string()));
+        }
+        Ok(topics.iter().filter_map(|topic| topic.strip_suffix(STATE_SUFFIX)).map(str::to_owned).collect())
+    }
+
+    /// Returns the offset range of each partition whose leader responds in time.
+    pub(super) async fn log_ranges(
+        &self,
+        partitions: &[TopicPartition],
+        read_committed: bool,
+        within: Duration,
+    ) -> HashMap<TopicPartition, Range<Offset>> {
+        let at = |time| partitions.iter().map(|partition| (partition.clone(), time)).collect::<Vec<_>>();
+        let (earliest, latest) = (at(EARLIEST), at(LATEST));
+        let (starts, ends) = tokio::join!(
+            self.offsets_soon(&earliest, false, within),
+            self.offsets_soon(&latest, read_committed, within)
+        );
+        let ranges = ends.into_iter().filter_map(|(partition, end)| {
+            let start = starts.get(&partition)?;
+            Some((partition, start.offset..end.offset))
+        });
+        ranges.collect()
+    }
+
+    /// Returns the offset range of a partition, retrying transient errors.
+    pub(super) async fn log_range(&self, partition: &TopicPartition) -> Result<Range<Offset>> {
+        let offset_at = |time| async move {
+            let listed = self.list_offsets(&HashMap::from([(partition.clone(), time)])).await?;
+            let offset = listed.get(partition).map(|listed| listed.offset);
+            offset.ok_or_else(|| crate::unanswered(format!("offsets of {partition}")))
+        };
+        let (start, end) = tokio::join!(offset_at(EARLIEST), offset_at(LATEST));
+        Ok(start?..end?)
+    }
+
+    /// Reads a job's state topic. `log` is the topic's offset range, if already known.
+    pub(super) fn read_tail<'a>(&'a self, name: &'a str, log: Option<Range<Offset>>) -> BoxFuture<'a, Result<Tail>> {
+        Box::pin(async move {
+            let partition = state_partition(name);
+            let log = match log {
+                Some(log) => log,
+                None => self.log_range(&partition).await?,
+            };
+            let mut search = Search::new(name, log);
+            while let Some(range) = search.next_range() {
+                let chunks = self.fetch_range(&partition, range.clone()).await?;
+                let fetched: Vec<_> = chunks.iter().flat_map(|chunk| batches(chunk).flatten()).collect();
+                for batch in fetched.iter().rev().filter(|batch| range.contains(&batch.last_offset())) {
+                    search.add(batch).map_err(|cause| ClientError::Batch { partition: partition.clone(), cause })?;
+                }
+            }
+            Ok(search.tail)
+        })
+    }
+
+    async fn fetch_range(&self, partition: &TopicPartition, range: Range<Offset>) -> Result<Vec<bytes::Bytes>> {
+        let mut fetch = FetchBatches {
+            partition: partition.clone(),
+            offset: range.start,
+            max_bytes: BYTES_PER_OFFSET * (range.end - range.start) as i32,
+            read_committed: false,
+            check_crcs: true,
+        };
+        let mut chunks = Vec::new();
+        while fetch.offset < range.end {
+            let chunk = fetch.fetch(&self.network, self.timeout).await?.batches;
+            fetch.offset = batches(&chunk).flatten().last().map_or(range.end, |batch| batch.next_offset());
+            chunks.push(chunk);
+        }
+        Ok(chunks)
+    }
+
+    /// Returns the active controller's time, so that hosts with different clocks agree on a heartbeat's age. Clients that
+    /// cannot describe the quorum use their own clock.
+    pub(super) async fn cluster_time(&self) -> Timestamp {
+        if !self.is_quorum_hidden.load(Ordering::Relaxed) {
+            match self.limited("the controller's clock", CLOCK_TIMEOUT, self.describe_quorum()).await {
+                Ok(quorum) => {
+                    let leader = quorum.voters.iter().find(|voter| voter.id == quorum.leader);
+                    if let Some(time) = leader.and_then(|leader| leader.last_fetch) {
+                        return time;
+                    }
+                }
+                // Asking again would fill the broker's audit log with denials.
+                Err(error) => self.is_quorum_hidden.store(!error.retriable(), Ordering::Relaxed),
+            }
+        }
+        self.network.connector().clock.now()
+    }
+}
+
+fn state_partition(name: &str) -> TopicPartition {
+    TopicPartition::new(state_topic(name), 0)
+}
