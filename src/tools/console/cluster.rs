@@ -36,6 +36,8 @@ pub(super) struct Summary {
     outdated_seconds: Option<u64>,
     /// What the nodes have found in their own health, the severe problems first.
     problems: Vec<NodeProblem>,
+    /// The names of the jobs that are failed or lost.
+    jobs_down: Vec<String>,
     can_change: bool,
 }
 
@@ -54,6 +56,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     let source = health.source(admin);
     let source = source.as_ref().unwrap_or(admin);
     let topics = console.ask(source.list_topics(true)).await?;
+    let jobs = super::jobs::available(&console).await;
     let view = source.network().view();
     let problem = |health::Problem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
     let mut brokers: Vec<NodeId> = view.brokers.keys().copied().collect();
@@ -76,6 +79,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
         examples: Vec::new(),
         outdated_seconds: health.outdated_for().map(|age| age.as_secs()),
         problems: health.problems().into_iter().map(problem).collect(),
+        jobs_down: jobs.into_iter().filter(|job| job.report.state.is_down()).map(|job| job.name).collect(),
         can_change: console.options.can_change,
     };
     topics.iter().for_each(|topic| summary.count(topic));

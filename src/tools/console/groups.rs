@@ -13,8 +13,8 @@ use strandline_common::ids::{Offset, TopicPartition};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
+use super::jobs::group_state;
 use super::lag::{self, Lags};
-use super::pipelines;
 
 /// The number of groups that are requested at the same time.
 const AT_ONCE: usize = 8;
@@ -66,7 +66,7 @@ pub(super) async fn list(
     let total = groups.len();
     let asking = page.of(groups).into_iter().map(|group| async {
         let described = describe(&console, &group.id).await;
-        let pipeline = pipelines::state(&console, &group.id).await;
+        let pipeline = group_state(&console, &group.id).await;
         ((group, pipeline), described.ok())
     });
     let groups: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
@@ -214,7 +214,7 @@ pub(super) async fn get(
         let is_done = row.lag == Some(0);
         row.behind = if is_done { Some(0) } else { behind.get(&(row.topic.clone(), row.partition)).copied() };
     }
-    let pipeline = pipelines::state(&console, &id).await;
+    let pipeline = group_state(&console, &id).await;
     let members = described.members.into_iter().map(|member| {
         let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         for name in member.assignment {

@@ -12,7 +12,8 @@
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
 //! | `/api/find` | the records of all topics that contain a text | `find` |
 //! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
-//! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag`, `pipelines` |
+//! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag` |
+//! | `/api/jobs`, `/api/job` | jobs with their status and lag | `jobs` |
 //! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
 //! | `/metrics` | offsets and lag for Prometheus, if the console has a server of its own | `metrics` |
 //! | `/api/control` | the state of an embedded cluster; POST changes it | [`control`] |
@@ -32,11 +33,11 @@ pub mod control;
 mod find;
 mod groups;
 pub mod http;
+mod jobs;
 mod lag;
 mod metrics;
 mod page;
 mod partitions;
-mod pipelines;
 mod records;
 mod server;
 mod sizes;
@@ -137,6 +138,8 @@ fn pages(console: Arc<Console>) -> Router {
         .route("/clients/{instance}", get(clients::get))
         .route("/groups", get(groups::list))
         .route("/group", get(groups::get))
+        .route("/jobs", get(jobs::list))
+        .route("/job", get(jobs::get))
         .route("/subjects", get(subjects::list))
         .route("/subject", get(subjects::get))
         .route("/control", get(control::get).post(control::post))

@@ -24,6 +24,8 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/clients.js", SCRIPT, include_str!("page/clients.js")),
     ("/subjects.js", SCRIPT, include_str!("page/subjects.js")),
     ("/groups.js", SCRIPT, include_str!("page/groups.js")),
+    ("/jobs.js", SCRIPT, include_str!("page/jobs.js")),
+    ("/dataflow.js", SCRIPT, include_str!("page/dataflow.js")),
     ("/brokers.js", SCRIPT, include_str!("page/brokers.js")),
 ];
 

@@ -2,13 +2,14 @@
 //!
 //! The page computes rates from the end offsets of two answers, because timestamps of records can be of any time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_admin::configs::{Resource, mirror_state};
+use strandline_admin::jobs::Job;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::TopicView;
@@ -27,7 +28,7 @@ pub(super) struct TopicsQuery {
     search: Option<String>,
     /// Whether to list the largest topics first.
     by_size: Option<bool>,
-    /// Whether to list Kafka's internal topics too.
+    /// Whether to list the internal topics of Kafka and of jobs too.
     internal: Option<bool>,
 }
 
@@ -72,7 +73,11 @@ pub(super) async fn list(
     Params(query): Params<TopicsQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
-    let mut topics = console.ask(console.admin().list_topics(query.internal.unwrap_or(false))).await?;
+    let with_internal = query.internal.unwrap_or(false);
+    let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
+    let jobs = super::jobs::available(&console).await;
+    let of_jobs: HashSet<String> = jobs.iter().flat_map(Job::internal_topics).collect();
+    topics.retain(|topic| with_internal || !of_jobs.contains(&*topic.name));
     if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
@@ -82,7 +87,11 @@ pub(super) async fn list(
         let sizes = sizes.topics();
         topics.sort_by_key(|topic| std::cmp::Reverse(sizes.get(&*topic.name).copied()));
     }
-    Ok(Json(Rows { total, rows: rows(&console, &page.of(topics), &sizes).await }))
+    let mut rows = rows(&console, &page.of(topics), &sizes).await;
+    for row in &mut rows {
+        row.is_internal |= of_jobs.contains(&row.name);
+    }
+    Ok(Json(Rows { total, rows }))
 }
 
 /// Answers `GET /api/topics/{name}`.

@@ -15,6 +15,14 @@ export function h(tag, properties, ...children) {
   return element;
 }
 
+/** Creates an SVG element. Strings among `children` become text. */
+export function svg(tag, attributes, ...children) {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children);
+  return element;
+}
+
 /** Shows `children`, like `h`. If they look the same as before, the old ones stay, so that no click is lost. */
 export function fill(place, ...children) {
   const fresh = [...h("div", null, children).childNodes];

@@ -1,6 +1,6 @@
 // Groups: their members, and their lag with a chart.
 
-import { address, api, counted, duration, every, fill, h, named, number, report } from "./dom.js";
+import { address, api, counted, duration, every, fill, h, named, number, report, svg } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
 import { searchField } from "./topics.js";
 
@@ -16,7 +16,7 @@ const column = (head, cell, kind = "number", title) => ({ head, cell, kind, titl
 /** Returns the state of a group, or of its pipeline; groups that are rebalancing stand out. */
 function stateOf({ state, pipeline }) {
   if (pipeline) {
-    const title = "A pipeline counts as running for 30 seconds after its last transaction";
+    const title = "This group belongs to a job; the Jobs page shows its full status";
     return h("span", { class: pipeline === "Running" ? "state good" : "quiet", title }, pipeline);
   }
   const kind = { Stable: "", Empty: "quiet", Dead: "quiet" }[state] ?? "state warn";
@@ -73,12 +73,6 @@ export function showGroups(place, { parameters, signal }) {
 /** Draws the lag over time. */
 function chart(points, width) {
   const [height, left, bottom, top] = [140, 60, 20, 8];
-  const svg = (tag, attributes, ...children) => {
-    const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
-    for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
-    element.append(...children);
-    return element;
-  };
   const most = Math.max(1, ...points.map((point) => point.lag));
   const [first, last] = [points[0].at, points.at(-1).at];
   // The time axis has at least a minute, so that the first points are not stretched.

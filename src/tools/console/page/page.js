@@ -2,12 +2,13 @@
 //
 // Each view has an address (`#/topics/flights?key=UA`), so that it can be linked to and Back works.
 
-import { api, counted, every, h, report } from "./dom.js";
+import { api, counted, every, fill, h, report } from "./dom.js";
 import { moveByArrows } from "./table.js";
 import { showBrokers } from "./brokers.js";
 import { showClient, showClients } from "./clients.js";
 import { showFind } from "./find.js";
 import { showGroup, showGroups } from "./groups.js";
+import { showJob, showJobs } from "./jobs.js";
 import { showRecords } from "./records.js";
 import { showSubject, showSubjects } from "./subjects.js";
 import { showConfigs, showPartitions, showTopics } from "./topics.js";
@@ -21,6 +22,8 @@ const VIEWS = [
   [["find"], showFind],
   [["groups"], showGroups],
   [["groups", ":"], showGroup],
+  [["jobs"], showJobs],
+  [["jobs", ":"], showJob],
   [["brokers"], showBrokers],
   [["clients"], showClients],
   [["clients", ":"], showClient],
@@ -74,7 +77,13 @@ function health(cluster) {
   const title = [...such, ...problems.map(({ text }) => text)].join("\n") || null;
   const state = leaderless || problems.some((problem) => problem.is_severe) ? "bad" : wrong.length ? "warn" : "good";
   const sentence = wrong.length ? wrong.join(", ") : "Healthy";
-  return [h("span", { class: `state ${state}`, title }, sentence), h("span", { class: "counts" }, counts.join(", "))];
+  const down = cluster.jobs_down;
+  const jobs = `${counted(down.length, "job")} failed or lost: ${down.slice(0, 3).join(", ")}${down.length > 3 ? ", …" : ""}`;
+  return [
+    (wrong.length > 0 || down.length === 0) && h("span", { class: `state ${state}`, title }, sentence),
+    down.length > 0 && h("a", { class: "state bad", href: "#/jobs" }, jobs),
+    h("span", { class: "counts" }, counts.join(", ")),
+  ];
 }
 
 function watchHealth() {
@@ -83,7 +92,7 @@ function watchHealth() {
   return every(5000, new AbortController().signal, async () => {
     try {
       const cluster = await api("cluster");
-      line.replaceChildren(...health(cluster));
+      fill(line, health(cluster));
       name.textContent = cluster.address;
       name.title = `Cluster ${cluster.id ?? "without an id"} at ${cluster.address}`;
     } catch (error) {

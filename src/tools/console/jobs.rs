@@ -1,0 +1,78 @@
+//! `/api/jobs`: the jobs with their status and lag; and one job.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde::{Deserialize, Serialize};
+use strandline_admin::jobs::Job;
+
+use super::answer::{Page, Params, Problem};
+use super::{Console, PATIENCE, SOON};
+
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Selection {
+    /// A substring of the name.
+    search: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct JobQuery {
+    name: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Jobs {
+    total: usize,
+    rows: Vec<Job>,
+    /// The state topics that could not be read.
+    unreadable: Vec<String>,
+}
+
+/// Answers `GET /api/jobs`. Failed and lost jobs come first.
+pub(super) async fn list(
+    State(console): State<Arc<Console>>,
+    Params(wanted): Params<Selection>,
+    Params(page): Params<Page>,
+) -> Result<Json<Jobs>, Problem> {
+    let listing = console.admin().list_jobs(None, PATIENCE).await?;
+    let mut jobs = listing.jobs;
+    if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
+        jobs.retain(|job| job.name.to_lowercase().contains(&search));
+    }
+    jobs.sort_by_key(|job| !job.report.state.is_down());
+    let total = jobs.len();
+    let mut rows = page.of(jobs);
+    console.admin().add_job_lags(&mut rows, PATIENCE).await;
+    let unreadable = listing.unreadable.into_iter().map(|(topic, _)| topic).collect();
+    Ok(Json(Jobs { total, rows, unreadable }))
+}
+
+/// Answers `GET /api/job`.
+pub(super) async fn get(
+    State(console): State<Arc<Console>>,
+    Params(JobQuery { name }): Params<JobQuery>,
+) -> Result<Json<Job>, Problem> {
+    let mut listing = console.admin().list_jobs(Some(std::slice::from_ref(&name)), PATIENCE).await?;
+    if let Some((_, error)) = listing.unreadable.pop() {
+        return Err(error.into());
+    }
+    console.admin().add_job_lags(&mut listing.jobs, PATIENCE).await;
+    listing.jobs.pop().map(Json).ok_or_else(|| Problem::missing(format!("job {name:?} not found")))
+}
+
+/// Returns the jobs that can be read quickly, for pages that work without them.
+pub(super) async fn available(console: &Console) -> Vec<Job> {
+    console.admin().list_jobs(None, SOON).await.unwrap_or_default().jobs
+}
+
+/// Returns `Running` or `Stopped` if a group has the name of a job. All topics' metadata must be loaded.
+pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'static str> {
+    let admin = console.admin();
+    if !admin.network().view().topics.contains_key(format!("{group}-state").as_str()) {
+        return None;
+    }
+    let job = admin.list_jobs(Some(&[group.to_owned()]), SOON).await.ok()?.jobs.pop()?;
+    let is_own = console.ask(admin.is_job_group(group, &job.report.kind, true)).await.ok()?;
+    is_own.then_some(if job.report.state.is_active() { "Running" } else { "Stopped" })
+}
