@@ -148,6 +148,7 @@ nav:
           - Export: reference/python/export.md
           - Group: reference/python/group.md
           - Job: reference/python/job.md
+          - Jobs: reference/python/jobs.md
           - JobStatus: reference/python/job-status.md
           - Capture: reference/python/capture.md
           - Sink: reference/python/sink.md

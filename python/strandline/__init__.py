@@ -67,7 +67,7 @@ from strandline._strandline import (
 from strandline.errors import JobError, KafkaError, MirrorError, PipelineError, StrandlineError
 from strandline.group import Group
 from strandline.queue import AsyncQueue, Queue
-from strandline.results import Differences, Hits, Metrics, Request, Requests
+from strandline.results import Differences, Hits, Jobs, Metrics, Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
 from strandline.types import TopicPartition, Worked
@@ -136,6 +136,7 @@ __all__ = [
     "Job",
     "JobError",
     "JobStatus",
+    "Jobs",
     "KafkaError",
     "LivePipeline",
     "Message",

@@ -13,12 +13,13 @@ from collections.abc import (
     Set as AbstractSet,
 )
 from contextvars import Context
-from datetime import datetime as _datetime, timedelta as _timedelta
+from datetime import datetime as _datetime, timedelta, timedelta as _timedelta
 from os import PathLike
 from pathlib import Path
 from re import Pattern
 from types import TracebackType
 from typing import Any, Final, Literal, NoReturn, TypeVar, final
+from zoneinfo import ZoneInfo
 
 import duckdb
 import pandas
@@ -26,13 +27,15 @@ import polars
 import pyarrow
 from typing_extensions import Self, Unpack, disjoint_base
 
+from strandline.errors import KafkaError
 from strandline.export import Export
 from strandline.group import Group
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
+from strandline.pipeline._specs import Sessions
 from strandline.postgres import Capture, Sink
 from strandline.queue import AsyncQueue, Queue
-from strandline.results import Differences, Hits, Metrics, Requests
+from strandline.results import Differences, Hits, Jobs, Metrics, Requests
 from strandline.scan import Preview, Progress, Scan
 from strandline.stream import Stream
 from strandline.types import (
@@ -67,16 +70,16 @@ from strandline.typing import (
     ArrowStream,
     AsyncRebalanceCallback,
     Bytes,
-    CaptureOptions,
+    CapturedTables,
     Configs,
     ConfigValue,
     Dataclass,
     Duration,
     ExportOptions,
     Headers,
+    Input,
     KeyReading,
     Mask,
-    MirrorOptions,
     Model,
     Moment,
     Moments,
@@ -88,7 +91,6 @@ from strandline.typing import (
     Partitions,
     PathName,
     Payload,
-    PipelineOptions,
     Position,
     ProtobufMessage,
     ReadSchema,
@@ -612,8 +614,28 @@ class _Connected:
         what    topic    partition  offset  name  here     there
         record  flights  0          0             EWR-IAH
         """
+    def jobs(self) -> Jobs: ...
+    def delete_job(self, name: str, *, outputs: bool = False, url: str | None = None) -> None: ...
     def pipeline(
-        self, name: str, query: str | Mapping[str, str] | Callable[..., Any], **options: Unpack[PipelineOptions]
+        self,
+        name: str,
+        query: str | Mapping[str, str] | Callable[..., Any],
+        *,
+        inputs: Mapping[str, Input] | Input | list[Input] | tuple[Input, ...],
+        output: TopicName | None = None,
+        key: str | list[str] | Mapping[str, str | list[str]] | None = None,
+        keep_key: bool = True,
+        tombstones: str | Mapping[str, str] | None = None,
+        value_format: Literal["json", "json-schema", "avro", "protobuf"] | None = None,
+        output_schema: Schema | Mapping[str, Schema] | None = None,
+        window: Duration | Sessions | None = None,
+        every: Duration | None = None,
+        zone: str | ZoneInfo | None = None,
+        lateness: Duration = "0s",
+        idle: Duration | None = "30s",
+        start: Position = "earliest",
+        batch_rows: int = 250_000,
+        memory: Size = 2147483648,
     ) -> Pipeline:
         """Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
 
@@ -732,7 +754,7 @@ class _Connected:
         Export
             It has `run`, `start`, `status` and `reset`.
         """
-    def capture(self, name: str, url: str, **options: Unpack[CaptureOptions]) -> Capture:
+    def capture(self, name: str, url: str, *, tables: CapturedTables, publication: str | None = None) -> Capture:
         """Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
 
         Parameters
@@ -767,7 +789,17 @@ class _Connected:
         Sink
             It has `run`, `start` and `reset`.
         """
-    def mirror(self, source: Cluster | Client | str, **options: Unpack[MirrorOptions]) -> Mirror:
+    def mirror(
+        self,
+        source: Cluster | Client | str,
+        *,
+        topics: Topics | None = None,
+        start: Literal["earliest", "latest"] | Moment | timedelta = "earliest",
+        config: Settings | None = None,
+        groups: bool = True,
+        schemas: bool = True,
+        acls: bool = False,
+    ) -> Mirror:
         """Create a mirror: a live copy of another cluster's topics in this one, with the same offsets.
 
         It sends no request yet.
@@ -6225,6 +6257,13 @@ class Admin(_Admins):
     ...     admin.describe_configs(topic="flights")["retention.ms"].value
     '60000'
     """
+    def _jobs(
+        self, names: list[str] | None, with_lag: bool, timeout: float
+    ) -> tuple[str, list[tuple[str, KafkaError]]]: ...
+    def _job_lag(self, report: str, timeout: float) -> int | None: ...
+    def _publish_job(self, name: str, update: str, timeout: float) -> str: ...
+    def _is_job_group(self, name: str, kind: str, is_legacy: bool) -> bool: ...
+    def _delete_job(self, name: str, outputs: bool, check_only: bool) -> str: ...
     def __new__(
         cls,
         bootstrap_servers: str | Sequence[str] | Configs | None = None,
@@ -6924,6 +6963,7 @@ class NativeMirror:
         """Create the topics, and copy in the background."""
     def progress(self) -> tuple[_MirrorCounts, bool]:
         """Return the counts of the run, and whether they are its last ones."""
+    def last_round(self) -> int: ...
     def end(self) -> None:
         """End the run, and raise its error."""
     def status(self) -> tuple[_MirrorCounts, _MirrorDetails]:

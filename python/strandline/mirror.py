@@ -19,6 +19,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._base.arguments import convert
+from strandline._base.clock import monotonic
+from strandline._jobs.description import Description
 from strandline._jobs.job import BaseJob
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
@@ -26,7 +28,7 @@ from strandline._strandline import NativeMirror, connect
 from strandline.errors import MirrorError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from strandline._strandline import Client, Cluster
     from strandline.typing import Duration, Moment, Topics
@@ -36,13 +38,15 @@ __all__ = ["Mirror", "MirrorError", "MirrorStatus"]
 _LOG = logging.getLogger("strandline")
 # How often a run reads the counts of the copy, in seconds.
 _TICK = 0.05
+# The time without a completed round or a copied record after which a mirror counts as retrying, in seconds.
+_STALLED = 30.0
 
 
 class MirrorStatus(PipelineStatus):
-    """How far a mirror is.
+    """The progress of a mirror.
 
-    ``lag`` is the number of offsets that the copies lack, up to the source's high watermarks. ``read`` and ``written``
-    count the records that this run has copied. Only `Mirror.status` fills ``failovers``, ``groups`` and ``left_out``.
+    ``lag`` is the number of offsets between the copies and the source's high watermarks. ``read`` and ``written`` count
+    the records copied by this run. Only `Mirror.status` populates ``failovers``, ``groups`` and ``left_out``.
     """
 
     __module__ = "strandline"
@@ -56,7 +60,7 @@ class MirrorStatus(PipelineStatus):
     failovers: dict[str, list[int]]
     """The end offset of each partition at the failover, for the topics that had one. The copy lacks later records."""
     groups: dict[str, bool]
-    """The groups of the source, each with whether the target has it."""
+    """Whether each of the source's consumer groups exists on the target."""
     left_out: list[str]
     """What is not copied, such as users or a config, each with the reason."""
 
@@ -87,10 +91,42 @@ class _Runner(BaseRunner[MirrorStatus]):
     """Waits for a run. The copy itself is in Rust, and waits out outages by itself."""
 
     kind = "mirror"
+    publishes_status = False
 
     def __init__(self, mirror: Mirror, until: str | None) -> None:
         super().__init__(mirror.name, mirror._client, until, _status({}, 0))
         self._mirror = mirror
+        self._progress = (0, 0)
+        self._progressed_at = monotonic()
+
+    @property
+    def state(self) -> str:
+        return "failed" if self.final_state is None and self.status.failures else super().state
+
+    def _check_progress(self) -> None:
+        progress = (self._native.last_round(), self.status.written)
+        if progress != self._progress:
+            self._progress = progress
+            self._progressed_at = monotonic()
+            self.note_success()
+        elif self.health.error is None and monotonic() - self._progressed_at > _STALLED:
+            self.health.note_error("a cluster is unreachable, or a transaction remains open", monotonic())
+
+    def describe(self) -> Description:
+        return Description(outputs=list(self.status.topics))
+
+    def own_gauges(self) -> dict[str, int]:
+        return {"lag": self.status.lag} if self.state == "running" else {}
+
+    def catch_up(self, pause: Callable[[float], object]) -> None:
+        # Concurrent runs are safe, and this one ends at the source's current offsets.
+        native = self._mirror._native()
+        native.begin(True)
+        try:
+            while not native.progress()[1]:
+                pause(_TICK)
+        finally:
+            native.end()
 
     def prepare(self) -> None:
         self._native = self._mirror._native()
@@ -107,6 +143,7 @@ class _Runner(BaseRunner[MirrorStatus]):
             while True:
                 counts, is_last = self._native.progress()
                 self.status = _status(*counts)
+                self._check_progress()
                 self.note_begun()
                 if is_last:
                     return
@@ -120,31 +157,29 @@ class _Runner(BaseRunner[MirrorStatus]):
 
 
 class Mirror(BaseJob[MirrorStatus]):
-    """A live copy of topics of any Kafka, with the same offsets; created by `Cluster.mirror` or `Client.mirror`.
+    """A live copy of any Kafka cluster's topics that preserves offsets; see `Cluster.mirror` and `Client.mirror`.
 
-    The copies are read-only until `promote` or `failover`. A mirror has no state of its own: each run continues at the
-    ends of the copies, and several runs at once do no harm. `run(until="latest")` copies all that exists, with the
-    offsets of groups, and then raises `MirrorError` if a topic has failed. Otherwise a run ends when all its topics
-    are writable.
+    The copies are read-only until `promote` or `failover`. A mirror keeps no checkpoint: each run resumes at the end
+    of the copies, and concurrent runs are safe.
 
     Parameters
     ----------
     client : Cluster or Client
-        The Strandline cluster that gets the copies.
+        The Strandline cluster that receives the copies.
     source : Client, Cluster or str
-        Any Kafka cluster from version 2.3 on, or its address. It is only read.
+        The cluster to copy (Kafka 2.3 or later), or its address. It is never modified.
     topics : str, Topic or list of those, optional
-        By default all but internal ones, also those that are created later.
-    start : {"earliest", "latest"}, a time, or a duration back from now such as "1h", default "earliest"
-        Where the topics begin that a run creates at its beginning.
+        The topics to copy. The default is all non-internal topics, including those created later.
+    start : {"earliest", "latest"}, time or duration, default "earliest"
+        Where to start the topics that a run creates at startup. A duration such as "1h" counts back.
     config : dict, optional
-        Topic configs for the copies, which override those that they take from the source.
+        Topic configs that override those copied from the source.
     groups : bool, default True
-        Whether the offsets of groups are copied.
+        Whether to copy consumer group offsets.
     schemas : bool, default True
-        Whether the topic `_schemas` is copied, so that the registry here has the same ids.
+        Whether to copy the `_schemas` topic, which preserves schema ids.
     acls : bool, default False
-        Whether all ACLs and quotas are copied.
+        Whether to copy all ACLs and quotas.
     """
 
     __module__ = "strandline"
@@ -176,7 +211,7 @@ class Mirror(BaseJob[MirrorStatus]):
 
     @property
     def name(self) -> str:
-        """The address of its source, and its topics."""
+        """The source's address, followed by the selected topics."""
         return self._address if self._topics is None else f"{self._address}/{','.join(self._topics)}"
 
     @property
@@ -198,40 +233,67 @@ class Mirror(BaseJob[MirrorStatus]):
             return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
-        """Copy until Ctrl-C, or until all topics are writable. A topic that fails is logged, and the others go on.
+        """Copy until Ctrl-C, or until every topic is writable. A failed topic is logged, and the others continue.
 
         Parameters
         ----------
         until : {"latest"}, optional
-            Returns once all records and offsets of groups that exist now are copied.
+            Return once all existing records and consumer group offsets are copied.
+
+        Returns
+        -------
+        MirrorStatus
+            The state and lag of each topic.
 
         Raises
         ------
         MirrorError
-            If a cluster cannot be reached at the beginning, or the target has all topics from elsewhere; with `until`,
-            also if a topic has failed.
+            If a cluster is unreachable at startup, or every topic already exists on the target with another origin.
+            With `until`, also if any topic fails.
         """
         return super().run(until)
 
     def status(self) -> MirrorStatus:
-        """Ask both clusters for the state and the lag of each topic. This changes nothing, and needs no run."""
+        """Query both clusters. This changes nothing, and works whether or not the mirror is running.
+
+        Returns
+        -------
+        MirrorStatus
+            The state and lag of each topic.
+        """
         return self._new_runner(None).saved_status()
 
-    def promote(self, timeout: Duration = 30.0) -> list[str]:
-        """Copy the rest, make the topics writable, and return their names. Stop the clients of the source first.
+    def delete(self, *, outputs: bool = False) -> None:
+        """Raise `MirrorError`: a mirror has no state to delete. End it with `promote` or `failover` instead.
 
-        It logs a warning for each thing that is not copied, such as users.
+        Parameters
+        ----------
+        outputs : bool, default False
+            Accepted for compatibility with other jobs.
+        """
+        raise MirrorError("a mirror has no state to delete: call promote() or failover(), or delete its topics")
+
+    def promote(self, timeout: Duration = 30.0) -> list[str]:
+        """Finish copying and make the topics writable. Stop the source's clients first.
+
+        A warning is logged for anything that is not copied, such as users.
 
         Parameters
         ----------
         timeout : float, str or timedelta, default 30.0
-            How long to wait until the copy has had the source's ends for two seconds.
+            How long to wait for the copy to match the source for two consecutive seconds.
+
+        Returns
+        -------
+        list of str
+            The promoted topics.
 
         Raises
         ------
         MirrorError
-            If a topic has failed, is still written, has an open transaction or is behind: then all stay read-only. Or
-            if the source got records during the promotion: then all are writable, and it names the offsets.
+            If a topic has failed, is behind, is still being written or has an open transaction; all topics then stay
+            read-only. Also if the source received records during the promotion; the topics are then writable, and the
+            error lists the offsets.
         """
         topics, left_out = self._native().promote(convert.duration("timeout", timeout))
         for sentence in left_out:
@@ -239,9 +301,14 @@ class Mirror(BaseJob[MirrorStatus]):
         return topics
 
     def failover(self) -> list[str]:
-        """Make the topics writable as they are, and return their names. It never contacts the source.
+        """Make the topics writable immediately, without contacting the source.
 
-        It records the end of each partition, which `status` returns as `failovers`.
+        Each partition's end offset is recorded, and `status` reports it in `failovers`.
+
+        Returns
+        -------
+        list of str
+            The topics that became writable.
         """
         return NativeMirror.failover(_handle(self._target), self._topics)
 

@@ -1,4 +1,4 @@
-"""Tabular results: `Differences`, `Hits`, `Metrics` and `Requests`.
+"""Tabular results: `Differences`, `Hits`, `Jobs`, `Metrics` and `Requests`.
 
 Each supports `len`, indexing and iteration, converts to pyarrow, pandas and polars, and displays as
 a table in notebooks. They implement the Arrow PyCapsule interface, so `polars.DataFrame(result)`
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeBatch
 
-__all__ = ["Differences", "Hits", "Metrics", "Request", "Requests"]
+__all__ = ["Differences", "Hits", "Jobs", "Metrics", "Request", "Requests"]
 
 Row = TypeVar("Row")
 
@@ -201,6 +201,80 @@ class Hits(_NativeTable):
             return self._cells().text() if len(self) else self._sentence()
         except ImportError as error:
             return f"{len(self):,} hits: {error}"
+
+
+class Jobs(_Table[dict[str, Any]]):
+    """The jobs of a cluster, as returned by `Client.jobs`: a table with one row per job, sorted by name.
+
+    | column | content |
+    |---|---|
+    | `name`, `kind` | the kind is "pipeline", "view", "export", "capture" or "sink" |
+    | `state` | "running", "waiting", "retrying", "failed", "stopped" or "lost" |
+    | `inputs`, `outputs` | topics, directories and database tables |
+    | `lag` | unprocessed records, or WAL bytes for a capture; null if it cannot be measured |
+    | `last_success` | when the job last committed a micro-batch or found itself caught up |
+    | `error` | why the job failed or is retrying |
+    | `host` | where the job last ran |
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.view("total", "SELECT count(*) FROM orders").start():
+    ...     [(job["name"], job["state"]) for job in cluster.jobs()]
+    [('total', 'waiting')]
+    """
+
+    __slots__ = ("_rows", "_unreadable")
+    _noun = "job"
+    _COLUMNS = ("name", "kind", "state", "inputs", "outputs", "lag", "last_success", "error", "host")
+
+    def __init__(self, rows: Iterable[dict[str, Any]], unreadable: list[str]) -> None:
+        """Wrap the result of `Cluster.jobs`."""
+        self._rows = [{column: row[column] for column in self._COLUMNS} for row in rows]
+        self._unreadable = unreadable
+
+    @property
+    def unreadable(self) -> list[str]:
+        """The state topics that were skipped, because they are unavailable or the client may not read them."""
+        return list(self._unreadable)
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Export the table as an Arrow stream. Requires pyarrow."""
+        return self.to_pyarrow().__arrow_c_stream__(requested_schema)
+
+    def __len__(self) -> int:
+        """Return the number of jobs."""
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        """Yield each job as a dict."""
+        return iter(self._rows)
+
+    def __getitem__(self, index: int) -> dict[str, Any]:
+        """Return a job as a dict."""
+        return self._rows[index]
+
+    def to_pyarrow(self) -> pyarrow.Table:
+        """Return the table as a `pyarrow.Table`."""
+        arrow = self._needs("pyarrow", "to_pyarrow")
+        types = dict.fromkeys(self._COLUMNS, arrow.string())
+        types |= dict.fromkeys(["inputs", "outputs"], arrow.list_(arrow.string()))
+        types |= {"lag": arrow.int64(), "last_success": arrow.timestamp("ms", "UTC")}
+        table: pyarrow.Table = arrow.Table.from_pylist(self._rows, arrow.schema(types))
+        return table
+
+    def _sentence(self) -> str:
+        unreadable = f"; could not read {', '.join(self._unreadable)}" if self._unreadable else ""
+        return super()._sentence() + unreadable
+
+    def __repr__(self) -> str:
+        """Show the state, lag and error of the first jobs."""
+        heads = ["name", "kind", "state", "lag", "error"]
+        rows = []
+        for job in self._rows[:_SHOWN]:
+            cells = ["" if job[head] is None else " ".join(str(job[head]).split()) for head in heads]
+            rows.append([_shortened(cell) for cell in cells])
+        return preview.Cells(heads, rows, self._sentence()).text()
 
 
 class Metrics(_NativeTable):

@@ -3,7 +3,9 @@
 import base64
 import itertools
 import sys
+import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 
 import strandline as sl
 from strandline.demo import Flight, flights, source
@@ -56,6 +58,30 @@ def follow(page: Page, cluster: sl.Cluster, rest: Iterator[Flight]) -> None:
         take(page, "group", 620)
 
 
+def show_jobs(page: Page, cluster: sl.Cluster) -> None:
+    """Run a few jobs, one of which fails on a malformed value."""
+    with ExitStack() as stack, cluster.producer() as producer:
+        producer.send("weather", {"origin": "EWR", "wind": "12"}).result()
+        late = "SELECT carrier, dep_delay FROM flights WHERE dep_delay > 15"
+        by_carrier = "SELECT carrier, count(*) AS n FROM late GROUP BY ALL"
+        lake = stack.enter_context(tempfile.TemporaryDirectory(prefix="lake-"))
+        for job in (
+            cluster.pipeline("find_late", late, inputs="flights", output="late"),
+            cluster.view("late_by_carrier", by_carrier, key="carrier"),
+            cluster.export("archive", "flights", lake, schema={"carrier": "string"}),
+        ):
+            stack.enter_context(job.start()).catch_up()
+        wind = cluster.view("max_wind", "SELECT max(wind::INTEGER) AS knots FROM weather").start()
+        producer.send("weather", {"origin": "JFK", "wind": "calm"}).result()
+        with suppress(sl.JobError):
+            wind.wait()
+        page.open("#/jobs")
+        page.see("view, failed", "1 job failed")
+        take(page, "jobs", 470)
+    for listed in cluster.jobs():
+        cluster.delete_job(listed["name"], outputs=True)
+
+
 def main() -> None:
     """Take all pictures."""
     PICTURES.mkdir(exist_ok=True)
@@ -79,6 +105,7 @@ def main() -> None:
         send(cluster, "delays", rest, 5000)
         page.until("a rate", lambda: any(row[4] not in ("\u2013", "0/s") for row in page.rows("Topics")))
         take(page, "topics", 250)
+        show_jobs(page, cluster)
         cluster.brokers[2].kill()
         page.open("#/brokers")
         page.see("stopped", "not in sync")

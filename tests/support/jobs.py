@@ -57,9 +57,18 @@ class Kind(ABC):
             for number in numbers:
                 producer.send("in", {"n": number}, partition=number % 2)
 
+    def database_leftovers(self) -> list[Any]:
+        """Return what the job keeps for itself in a database."""
+        return []
+
     @abstractmethod
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         """Return each number as often as the job has delivered it."""
+
+
+def listed(client: sl.Cluster | sl.Client) -> dict[str, dict[str, Any]]:
+    """Return a cluster's jobs by name."""
+    return {job["name"]: job for job in client.jobs()}
 
 
 def numbers_in(cluster: sl.Cluster, topic: str, **options: Any) -> list[int]:
@@ -147,6 +156,9 @@ class Sink(Kind):
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         return [number for (number,) in self.database("SELECT n FROM numbers")]
 
+    def database_leftovers(self) -> list[Any]:
+        return list(self.database("SELECT name FROM strandline_state"))
+
 
 class Capture(Kind):
     expression = """client.capture(name, url, tables=["numbers"])"""
@@ -166,6 +178,10 @@ class Capture(Kind):
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
         return numbers_in(cluster, self.topic, value_format="debezium")
+
+    def database_leftovers(self) -> list[Any]:
+        slots = "SELECT slot_name FROM pg_replication_slots WHERE database = current_database()"
+        return list(self.database(f"{slots} UNION ALL SELECT pubname FROM pg_publication"))
 
 
 KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture]

@@ -11,19 +11,22 @@ from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._jobs.registry import STATUS_KEY
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from strandline._base.clients import Connected
-    from strandline._strandline import Consumer
+    from strandline._strandline import Consumer, Message
 
 LOG = logging.getLogger("strandline")
-# How often a job looks at its inputs without a signal, in seconds. New partitions and deletions give none.
+# How often a job checks its inputs without a signal, in seconds. New partitions and deletions send none. The interval
+# doubles while the job is idle.
 LOOK = 0.1
-# How often a wait checks whether the job was stopped, in seconds.
-_SLICE = 0.025
+MAX_LOOK = 5.0
+# The longest interval at which a wait checks whether the job was stopped, in seconds.
+_MAX_SLICE = 0.5
 # The consumer has no group, whatever the client's configs say, and a fetch returns with the first record batch.
 _CONFIGS = {
     "group.id": "",
@@ -32,6 +35,7 @@ _CONFIGS = {
     "allow.auto.create.topics": False,
     "isolation.level": "read_committed",
     "fetch.min.bytes": 1,
+    "fetch.max.wait.ms": 5000,
     "max.partition.fetch.bytes": 1,
     "max.poll.records": 100,
 }
@@ -46,14 +50,25 @@ class Arrivals:
         self._pause = pause
         self._consumer: Consumer | None = None
         self._assigned: set[tuple[str, int]] = set()
+        self._ends: dict[tuple[str, int], int] = {}
+        # How long the next wait lasts by default.
+        self.look = LOOK
 
     def close(self) -> None:
         """Close the connections."""
         if self._consumer is not None:
             self._consumer.close()
 
-    def wait(self, ends: Mapping[tuple[str, int], int], seconds: float = LOOK) -> None:
-        """Wait until a topic's partition has a record at or after its offset in `ends`, at most `seconds`."""
+    def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
+        """Wait until a partition has a record at or after its offset in `ends`, for at most `seconds` or `look`."""
+        # Heartbeats move the end of a state topic, which is not activity.
+        data_ends = {key: end for key, end in ends.items() if not key[0].endswith("-state")}
+        if data_ends != self._ends or not ends:
+            self._ends = data_ends
+            self.look = LOOK
+        seconds = self.look if seconds is None else seconds
+        longest_poll = min(self.look / 4, _MAX_SLICE)
+        self.look = min(2 * self.look, MAX_LOOK)
         deadline = monotonic() + seconds
         if not ends:
             self._pause(seconds)
@@ -62,12 +77,13 @@ class Arrivals:
             consumer = self._consumer_of(ends)
             while (left := deadline - monotonic()) > 0:
                 self._pause(0)
-                if _has_news(consumer, ends, min(left, _SLICE)):
+                if _has_news(consumer, ends, min(left, longest_poll)):
+                    self.look = LOOK
                     return
         except errors.KafkaError as error:
             # The job's own requests decide what an error means.
             LOG.debug("could not wait for records: %s", error)
-            self._pause(max(0.0, deadline - monotonic()))
+            self._pause(min(LOOK, max(0.0, deadline - monotonic())))
 
     def _consumer_of(self, ends: Mapping[tuple[str, int], int]) -> Consumer:
         """Return the consumer, with these partitions assigned."""
@@ -83,8 +99,14 @@ class Arrivals:
 
 def _has_news(consumer: Consumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
     """Poll once, and return whether a record is new. A consumer that is behind the job skips to the job's offset."""
-    positions = {(it.topic, it.partition): it.offset + 1 for it in consumer.poll(timeout=seconds)}
+    messages = consumer.poll(timeout=seconds)
+    positions = {(message.topic, message.partition): message.offset + 1 for message in messages}
     for key, position in positions.items():
         if position < ends[key]:
             consumer.seek(TopicPartition(*key), ends[key])
-    return any(position > ends[key] for key, position in positions.items())
+    unread = [message for message in messages if message.offset >= ends[message.topic, message.partition]]
+    return not all(map(_is_job_status, unread))
+
+
+def _is_job_status(message: Message) -> bool:
+    return message.topic.endswith("-state") and (message.key or b"").startswith(STATUS_KEY)

@@ -32,7 +32,7 @@ class JobId(NamedTuple):
         return PipelineError(sentence) if self.kind in _WITH_PIPELINE_ERRORS else JobError(sentence)
 
     def check_name(self) -> None:
-        """Refuse a name that cannot be part of the names of the job's topics."""
+        """Reject a name that cannot be part of the names of the job's topics."""
         if not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII):
             raise ValueError(f"{self.title}: it must be a name that a topic could have")
 

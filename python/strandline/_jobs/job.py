@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Generic, Literal
 
+from strandline._jobs import registry
 from strandline._jobs.identity import JobId
 from strandline._jobs.run import Run, halt, running_here
 from strandline._jobs.runner import StatusT
@@ -12,6 +13,7 @@ from strandline._jobs.runner import StatusT
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from strandline._jobs.registry import ListedJob
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import Client, Cluster
 
@@ -24,7 +26,7 @@ class BaseJob(ABC, Generic[StatusT]):
     @property
     @abstractmethod
     def name(self) -> str:
-        """Its name."""
+        """The job's name."""
 
     @property
     @abstractmethod
@@ -46,30 +48,33 @@ class BaseJob(ABC, Generic[StatusT]):
     def _create_outputs(self, topics: Collection[str]) -> None:
         """Create those of these topics that it would create only after its own inputs exist."""
 
+    def _delete_from_database(self, listed: ListedJob | None) -> None:
+        """Remove what the job keeps in a database. `listed` is its entry in the cluster, if it has one."""
+
     def _stop_earlier(self) -> None:
         """Stop the job of this name that this process has started before, as when a notebook's cell runs again."""
         if (earlier := running_here(self._client, JobId(self._kind, self.name))) is not None:
             halt([earlier])
 
     def run(self, until: Literal["latest", "end"] | None = None) -> StatusT:
-        """Catch up, and then go on until Ctrl-C. A job of this name that runs elsewhere stops.
+        """Run the job in the calling thread until Ctrl-C, taking over from any process that runs it.
 
         Parameters
         ----------
         until : {"latest", "end"}, optional
-            Returns once all that exists now is written. The two differ only for the windows of a pipeline.
+            Return once all existing input is processed. The two values differ only for windowed pipelines.
 
         Returns
         -------
         JobStatus
-            The numbers of rows that were `read`, `written` and `rejected`, and the `lag`.
+            The rows `read`, `written` and `rejected`, and the `lag`.
 
         Raises
         ------
         JobError
-            If it was started elsewhere, or cannot go on.
+            If another process takes over, or the job cannot continue.
         KafkaError
-            If the cluster refuses it for good, as for a topic that is missing or read-only.
+            If the cluster returns a permanent error, such as for a missing or read-only topic.
         """
         if until not in (None, "latest", "end"):
             sentence = f'until is {until!r}: it must be "latest", "end" or None'
@@ -78,25 +83,54 @@ class BaseJob(ABC, Generic[StatusT]):
         return self._new_runner(until).run()
 
     def start(self) -> Run[StatusT]:
-        """Run it in a thread, in place of a job of this kind and name that this process has started.
+        """Run the job in a background thread, replacing an earlier run in this process.
 
-        It returns once the job has fixed its start, so ``start="latest"`` includes each record that is sent later.
+        This returns once the start position is fixed, so ``start="latest"`` includes every record sent afterwards.
 
         Returns
         -------
         Run
-            A notebook shows its newest rows, rate, lag and rejected rows. It has `status()`, `wait(timeout)`, `stop()`
-            and `running`, and stops at the end of a ``with`` block. The methods raise the error that has ended it.
+            A handle to monitor and stop the job. It is a context manager, and a live display in notebooks.
         """
         self._stop_earlier()
         return Run(self._new_runner(None))
 
     def status(self) -> StatusT:
-        """Return how far the job lags, by its saved state. This changes nothing, and needs no run.
+        """Measure the job's lag. This changes nothing, and works whether or not the job is running.
 
-        While a run that `start` has begun in this process goes on, it is the status of that run, with its counts.
+        Returns
+        -------
+        JobStatus
+            The lag, and the row counts if the job is running in this process through `start`.
         """
         if (run := running_here(self._client, JobId(self._kind, self.name))) is not None:
             status: StatusT = run.status()
             return status
         return self._new_runner(None).saved_status()
+
+    def delete(self, *, outputs: bool = False) -> None:
+        """Delete everything the job created for itself, which frees its name. Does nothing if it has never run.
+
+        This removes its checkpoint, internal topics and consumer group, a capture's replication slot and publication,
+        and a sink's bookkeeping rows.
+
+        Parameters
+        ----------
+        outputs : bool, default False
+            Also delete its output topics and rejected rows. Files and database tables are never deleted.
+
+        Raises
+        ------
+        JobError
+            If the job is running, or the name belongs to another kind of job.
+        """
+        job = JobId(self._kind, self.name)
+        run = running_here(self._client, job)
+        if run is not None and run._runner.final_state is None:
+            raise job.error(f"cannot delete {job.title} while it is running: stop it first")
+        listed = registry.check_deletion(self._client, self.name, outputs=outputs)
+        if listed is not None and listed["kind"] != self._kind:
+            other = JobId(listed["kind"], self.name)
+            raise job.error(f"cannot delete {job.title}: the name belongs to {other.title}")
+        self._delete_from_database(listed)
+        registry.delete(self._client, self.name, outputs=outputs)

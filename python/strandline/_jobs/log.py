@@ -1,6 +1,7 @@
 """The state of a job in the compacted topic `NAME-state`, committed in one transaction with the records of a step.
 
-Each record of that topic is a whole state as a JSON object. Its field `format` says which kind of job has written it.
+Each record with the key `NAME` is a complete checkpoint in JSON. Its `format` field identifies the kind of job. The
+topic also holds status records (`publisher`), which are skipped here.
 
 Crash: a step is committed whole or not at all. The next process first fences this one by the transactional id `NAME`,
 which ends its transaction, and then reads the last committed state.
@@ -19,9 +20,12 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.display import printable
+from strandline._jobs.group import tag_legacy_offsets
+from strandline._jobs.health import RETRY
 from strandline._jobs.origins import topic_id
-from strandline._jobs.runner import OF_PRODUCER, RETRY
-from strandline.types import TopicPartition
+from strandline._jobs.registry import STATUS_KEY, by_partition, by_topic
+from strandline._jobs.runner import OF_PRODUCER
+from strandline._jobs.topics import SETTLING, STATE_CONFIGS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -32,13 +36,10 @@ if TYPE_CHECKING:
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import DataDirTopic, Delivery, Topic, Transaction
+    from strandline.types import CommittedOffset, TopicPartition
 
-# Small segments, because only closed ones are compacted.
-STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
-# The longest wait for the markers of a transaction at the end of a run, in seconds.
-SETTLING = 10.0
-# The longest time without a transaction, in seconds. The console shows by these that a job runs.
-HEARTBEAT = 10.0
+# How often an idle job commits its group's offsets again, in seconds. Otherwise they would expire.
+_OFFSET_REFRESH = 3600.0
 # Kafka's default of `transaction.max.timeout.ms`.
 _MAX_TIMEOUT_MS = 900_000
 
@@ -49,6 +50,8 @@ class State(TypedDict, total=False):
     format: int | str
     # The id of the run that owns the state. A reset writes a state without one.
     run: str
+    # The offsets before which the output reflects every record, by topic and partition. `StateLog.commit` sets them.
+    positions: dict[str, dict[str, int]]
 
 
 StateT = TypeVar("StateT", bound=State)
@@ -60,12 +63,40 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     count = 16
     while first < end:
         start = max(first, end - count)
-        if values := topic.scan(start, end, partitions=[0], columns=["value"]).to_pyarrow()["value"]:
-            state: dict[str, Any] = json.loads(values[-1].as_py())
-            return state
+        records = topic.scan(start, end, partitions=[0], columns=["key", "value"]).to_pyarrow()
         end = start
-        count *= 4
+        count = min(4 * count, 4096)
+        for index in reversed(range(records.num_rows)):
+            record: dict[str, Any] = json.loads(records["value"][index].as_py())
+            if not (records["key"][index].as_py() or b"").startswith(STATUS_KEY):
+                return record
+            # A status points to the last checkpoint before `seen`, so the heartbeats in between need not be read.
+            if isinstance(record, dict) and record.get("checkpoint") is not None and record["seen"] >= start:
+                end = min(end, record["checkpoint"] + 1)
+                count = 1
     return None
+
+
+def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
+    """Return a job's last checkpoint in any format. Reject a state topic that belongs to something else."""
+    state: object
+    try:
+        state = last_record(client.topic(job.state_topic))
+    except errors.UnknownTopicOrPartitionError:
+        return None
+    except errors.KafkaError:
+        raise
+    except (TypeError, ValueError):
+        state = {}
+    if state is None:
+        return None
+    contents = "records that no job has written"
+    if isinstance(state, dict) and "format" in state:
+        kind = "pipeline" if isinstance(state["format"], int) else str(state["format"]).partition("-")[0]
+        if kind == job.kind:
+            return state
+        contents = f"the state of another kind of job ({kind})"
+    raise job.error(f"{job.title} cannot use topic {job.state_topic}, which contains {contents}: choose another name")
 
 
 @dataclass(frozen=True)
@@ -78,16 +109,12 @@ class StateFormat(Generic[StateT]):
 
     def last(self, job: JobId, client: Connected) -> StateT | None:
         """Return the last state that readers can see as committed; `None` if there is none, or not even its topic."""
-        try:
-            state: Any = last_record(client.topic(job.state_topic))
-        except errors.UnknownTopicOrPartitionError:
-            return None
+        state: Any = _checkpoint_of(job, client)
         if state is None or state.get("format") in (self.written, *self.earlier):
             typed: StateT | None = state
             return typed
         problem = f"its state has format {state.get('format')}, not {self.written}"
-        cause = f"topic {job.state_topic} has the state of another kind of job, or of a later release"
-        raise job.error(f"{job.title} cannot continue, because {problem}, so {cause}: give it another name")
+        raise job.error(f"{job.title} cannot continue, because {problem}: upgrade strandline, or choose another name")
 
 
 def longest_transaction(client: Connected) -> int:
@@ -141,11 +168,17 @@ class StateLog(Generic[StateT]):
         self._deliveries: list[tuple[str, Delivery]] = []
         self._transaction: Transaction | None = None
         # The group's offsets in the last transaction, and its time.
-        self._offsets: dict[TopicPartition, int] = {}
+        self._offsets: dict[TopicPartition, CommittedOffset] = {}
         self._committed_at = monotonic()
+        # The run whose positions are committed; a reset has none.
+        self.runner: BaseRunner[Any] | None = None
         self.create(job.state_topic, partitions=1, config=STATE_CONFIGS)
         self.check_compacted(job.state_topic)
         self.state_topic_id = self._find_state_topic_id()
+        # Checked before the producer fences whichever job has this name.
+        checkpoint = _checkpoint_of(job, client)
+        if checkpoint is not None and "positions" not in checkpoint and self._inputs:
+            tag_legacy_offsets(client, job)
         with ExitStack() as stack:
             self._producer = client.producer(transactional_id=job.name, linger_ms=0, **producer_configs)
             stack.callback(self._producer.close)
@@ -257,13 +290,16 @@ class StateLog(Generic[StateT]):
     def commit(self, state: StateT, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
         """Write the state, and commit the step.
 
-        The offsets are committed for the group `NAME`, only to show the lag: they would expire after seven days.
+        The output reflects every record before `offsets`. Lag and `catch_up` are measured from them.
         """
-        text = json.dumps({**state, "format": self._format.written}, separators=(",", ":"))
+        saved: State = state
+        positions = saved.get("positions", {}) if offsets is None else by_topic(offsets)
+        text = json.dumps({**state, "positions": positions, "format": self._format.written}, separators=(",", ":"))
+        commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
         transaction = self._begin()
-        if offsets:
-            self._offsets = {TopicPartition(*key): offset for key, offset in offsets.items()}
+        if commits:
+            self._offsets = commits
             transaction.send_offsets(self._group, self._offsets)
         self._transaction = None
         try:
@@ -274,6 +310,8 @@ class StateLog(Generic[StateT]):
                 delivery.result()
             raise
         self._committed_at = monotonic()
+        if self.runner is not None:
+            self.runner.positions = by_partition(positions)
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:
                 self._uncommitted.setdefault(topic, {})[0] = offset + 1
@@ -293,7 +331,7 @@ class StateLog(Generic[StateT]):
 
     def heartbeat(self) -> None:
         """Commit the group's offsets again if there has been no step for a while. This writes no record."""
-        if self._offsets and not self.is_open and monotonic() >= self._committed_at + HEARTBEAT:
+        if self._offsets and not self.is_open and monotonic() >= self._committed_at + _OFFSET_REFRESH:
             with self._producer.transaction() as transaction:
                 transaction.send_offsets(self._group, self._offsets)
             self._committed_at = monotonic()
@@ -335,6 +373,7 @@ class Ownership(Generic[StateT]):
     def load(self, log: StateLog[StateT]) -> StateT | None:
         """Return the state that an attempt continues. The attempt must save the run's id in its first commit."""
         self._topic_id = log.state_topic_id
+        log.runner = self._runner
         state = log.load()
         self._runner.check_owner(_owner_of(state))
         return state

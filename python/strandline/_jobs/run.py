@@ -8,13 +8,15 @@ import logging
 import math
 import sys
 import threading
+from concurrent.futures import CancelledError, Future, wait
 from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs.display import html_table
+from strandline._jobs.health import RETRY
 from strandline._jobs.runner import StatusT
-from strandline.errors import ClosedError
+from strandline.errors import ClosedError, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -63,10 +65,10 @@ def _stop_all() -> None:
 
 
 class Run(Generic[StatusT]):
-    """A job that runs in a thread; created by the method `start` of the job. `LivePipeline` is another name for it.
+    """A job running in a background thread, as returned by `start`. `LivePipeline` is an alias.
 
-    A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
-    the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
+    The job runs until `stop()`, the end of a ``with`` block, or an error, which every method then raises. A notebook
+    displays its newest rows, throughput and lag, and keeps them current.
 
     Examples
     --------
@@ -77,8 +79,8 @@ class Run(Generic[StatusT]):
     ...     inputs = {"orders": sl.rows("orders")}
     ...     copy = cluster.pipeline("copy", "FROM orders", inputs=inputs, output="copies")
     ...     with copy.start() as run:
-    ...         run.running
-    True
+    ...         run.catch_up(timeout=30).written
+    1
     """
 
     __module__ = "strandline"
@@ -116,39 +118,142 @@ class Run(Generic[StatusT]):
 
     @property
     def running(self) -> bool:
-        """Whether it has not ended yet."""
+        """Whether the job is still running."""
         return not self._ended.is_set()
 
     def status(self) -> StatusT:
-        """Return its counts and its lag, or raise the error that has ended it."""
+        """Return the job's row counts and current lag, or raise the error that ended it.
+
+        Returns
+        -------
+        JobStatus
+            If the run has ended or its inputs are unreachable, `lag` is the last value that the job saw.
+        """
         if self._error is not None:
             raise self._error
-        return self._runner.status
+        return self._measured_status()
+
+    def _measured_status(self) -> StatusT:
+        lag = self._runner.measure_lag() if self.running else None
+        return self._runner.status if lag is None else self._runner.status._with(lag=lag)
+
+    def catch_up(self, timeout: Duration | None = None) -> StatusT:
+        """Block until the output includes everything that was acknowledged before this call.
+
+        Upstream jobs running in this process catch up first. Rows in a pipeline's open windows stay pending.
+
+        Parameters
+        ----------
+        timeout : float, str or timedelta, optional
+            The maximum time to wait. By default there is no limit.
+
+        Returns
+        -------
+        JobStatus
+            The status after catching up.
+
+        Raises
+        ------
+        TimeoutError
+            If the job has not caught up in time. It keeps running.
+        JobError
+            If the job fails or is stopped first.
+        """
+        seconds = None if timeout is None else convert.seconds("timeout", timeout)
+        cancelled = threading.Event()
+        result: Future[None] = Future()
+
+        def work() -> None:
+            try:
+                for run in self._with_upstream(set()):
+                    run._catch_up(cancelled)
+                result.set_result(None)
+            except BaseException as error:  # the caller raises it
+                result.set_exception(error)
+
+        # A thread keeps the timeout accurate while a request to an unreachable broker blocks.
+        threading.Thread(target=work, name="strandline-catch-up", daemon=True).start()
+        try:
+            if not wait([result], seconds).done:
+                runner = self._runner
+                cause = runner.health.error or runner.status.waits_for
+                state = runner.state if cause is None else f"{runner.state}: {cause}"
+                raise TimeoutError(f"{runner.title} did not catch up within {seconds:g} s ({state})")
+        finally:
+            cancelled.set()
+        result.result()
+        return self.status()
+
+    def _with_upstream(self, visited: set[Run[Any]]) -> list[Run[Any]]:
+        """Return the runs in this process that feed this one, in dependency order, followed by this one."""
+        visited.add(self)
+        inputs = self._runner.describe().inputs
+        ordered = []
+        for (address, _), run in list(_RUNNING.items()):
+            if address == self._key[0] and run not in visited and any(map(run._runner.writes, inputs)):
+                ordered += run._with_upstream(visited)
+        return [*ordered, self]
+
+    def _catch_up(self, cancelled: threading.Event) -> None:
+        def pause(seconds: float) -> None:
+            if cancelled.wait(seconds):
+                raise CancelledError
+            if not self.running:
+                raise self._error or self._runner.job.error(f"{self._runner.title} is stopped, so it cannot catch up")
+
+        pause(0)
+        while True:
+            try:
+                return self._runner.catch_up(pause)
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                pause(RETRY)
 
     def wait(self, timeout: Duration | None = None) -> StatusT:
-        """Wait until it has ended, at most `timeout` seconds, and return `status()`."""
+        """Block until the job ends.
+
+        Parameters
+        ----------
+        timeout : float, str or timedelta, optional
+            The maximum time to wait. By default there is no limit.
+
+        Returns
+        -------
+        JobStatus
+            The current status. Check `running` to see whether the job has ended.
+        """
         self._ended.wait(None if timeout is None else convert.seconds("timeout", timeout))
         return self.status()
 
     def stop(self) -> StatusT:
-        """End it after its current step, and return `status()`. Open windows stay open for the next run."""
+        """Stop the job after its current micro-batch. Open windows stay open for the next run.
+
+        Returns
+        -------
+        JobStatus
+            The final status.
+        """
         halt([self])
         return self.status()
 
     def __enter__(self) -> Self:
-        """Return the job itself."""
+        """Return this run."""
         return self
 
     def __exit__(self, *exception: object) -> None:
-        """Stop it."""
+        """Stop the job."""
         self.stop()
 
     def __repr__(self) -> str:
         """Show the state and the counts."""
-        status, now = self._runner.status, monotonic()
+        status = self._measured_status()
+        now = monotonic()
         if now - self._last[0] >= REFRESH / 2:
             self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
         state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
+        if self._runner.state == "retrying":
+            state = f"retrying: {self._runner.health.error}"
         state = state if self._error is None else f"failed: {self._error}"
         counts = status._summary()
         counts += f"; waits for {status.waits_for}" if status.waits_for and self.running else ""

@@ -1,22 +1,32 @@
-"""One run of a job. Its `attempt` continues from the saved state, and is repeated after a failure that may pass."""
+"""One run of a job. Each attempt resumes from the checkpoint, and a transient error starts another attempt."""
 
 from __future__ import annotations
 
 import logging
+import socket
 import threading
 import uuid
 import warnings
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs import catch_up, registry
+from strandline._jobs.description import Description, redact
+from strandline._jobs.group import JobGroup, tag_legacy_offsets
+from strandline._jobs.health import RETRY, Health
 from strandline._jobs.identity import JobId
+from strandline._jobs.publisher import Publisher
+from strandline._jobs.registry import Report, Update
 from strandline._jobs.status import JobStatus
 from strandline._jobs.topics import exists
+from strandline.scan import Committed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     import pyarrow as pa
 
@@ -25,10 +35,12 @@ if TYPE_CHECKING:
 StatusT = TypeVar("StatusT", bound=JobStatus)
 
 LOG = logging.getLogger("strandline")
-# The pause after a failure, in seconds.
-RETRY = 0.5
-# The errors after which only a new producer can go on: it was fenced, its transaction has timed out, or the brokers
-# have forgotten its transactional id after a week without a transaction.
+# In seconds: how long a job waits for an input before it warns, and the time limit for measuring lag.
+QUIET_WAIT = 10.0
+LAG_TIMEOUT = 3.0
+# The maximum length of a published query.
+_QUERY_LIMIT = 8000
+# The errors that require a new producer: it was fenced, its transaction timed out, or its transactional id expired.
 OF_PRODUCER = (
     errors.InvalidTxnStateError,
     errors.ProducerFencedError,
@@ -42,49 +54,94 @@ class _Stopped(Exception):
     """Ends a wait of a job that was stopped."""
 
 
+def _message(error: BaseException) -> str:
+    return str(error) if isinstance(error, errors.JobError) else f"{type(error).__name__}: {error}"
+
+
 class BaseRunner(ABC, Generic[StatusT]):
-    """One run of a job. Other threads may read `status` and `newest`, set `stopping`, and call `interrupt`."""
+    """One run of a job.
+
+    Other threads may read its attributes, set `stopping`, and call `describe`, `measure_lag`, `gauges`, `catch_up` and
+    `interrupt`.
+    """
 
     kind: ClassVar[str]
+    publishes_status: ClassVar[bool] = True
 
-    def __init__(self, name: str, client: Connected, until: str | None, status: StatusT) -> None:
-        """Create it with its first status; sends no request yet."""
+    def __init__(self, name: str, client: Connected, until: str | None, status: StatusT, start: object = None) -> None:
+        """Create a run without sending a request. `start` is the job's configured start position."""
         self.name = name
         self.client = client
         self.until = until
         self.job = JobId(self.kind, name)
         self.title = self.job.title
         self.status = status
-        # Saved in the state, so that a run can see that another one has taken over.
+        # Saved in the checkpoint, so that a run can see that another one has taken over.
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
         self.stopping = threading.Event()
         # Set once the start is fixed: each record that is sent afterwards is read.
         self.begun = threading.Event()
         self.has_query_failed = False
-        # This run, and the one whose state it has continued; `None` until it has loaded that state.
+        # The offsets before which the output reflects every record. The mapping is replaced, never modified.
+        self.positions: Mapping[tuple[str, int], int] = {}
+        # The same offsets, once the counts in `status` include their records.
+        self._counted_positions: Mapping[tuple[str, int], int] = {}
+        self.health = Health()
+        self.publisher = Publisher(client, self.job, self._snapshot)
+        is_adopted = isinstance(start, Committed) and start.group_id == name
+        self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
+        self.quiet_wait = QUIET_WAIT
+        # Whether a failure is worth creating the state topic for. A rejected one-off run leaves nothing behind.
+        self.lists_failure = False
+        self.was_replaced = False
+        self.final_state: str | None = None
+        # This run, and the one whose checkpoint it resumed; `None` until it has loaded that checkpoint.
         self._known_runs: set[str | None] | None = None
+        self._is_owner = False
         self._has_found_topics = False
+        self._waiting_since: float | None = None
+        self._catch_ups: list[object] = []
         self._logged: set[str] = set()
+
+    # What each kind of job implements
 
     @abstractmethod
     def prepare(self) -> None:
-        """Send the first requests. They are not repeated after a timeout, because an address may be wrong."""
+        """Send the first requests. They are not retried after a timeout, because an address may be wrong."""
 
     @abstractmethod
     def attempt(self) -> None:
-        """Continue from the saved state, and return when the job has reached `until`."""
+        """Resume from the checkpoint, and return when the job has reached `until`."""
 
     @abstractmethod
     def saved_status(self) -> StatusT:
-        """Return the lag of the saved state. This changes nothing, and fences no run."""
+        """Return the lag of the checkpoint. This changes nothing, and fences no run."""
+
+    @abstractmethod
+    def describe(self) -> Description:
+        """Return the job's inputs, outputs and query, without sending a request."""
+
+    def writes(self, name: str) -> bool:
+        """Return whether the job writes a topic, or a table that another job has not resolved yet."""
+        return name.removeprefix("views.") in self.describe().outputs
 
     def interrupt(self) -> None:
-        """End a wait that does not look at `stopping`, if the job has such waits."""
+        """End a wait that does not check `stopping`, if the job has such waits."""
 
     def left_behind(self) -> str | None:
-        """Return the harm that is done while the job does not run, if there is any."""
+        """Return the harm that is done while the job is not running, if any."""
         return None
+
+    def own_gauges(self) -> dict[str, int]:
+        """Return current measurements that cannot be derived from `positions`: `lag` and `wal_bytes`."""
+        return {}
+
+    def await_inputs(self, pause: Callable[[float], object]) -> None:
+        """Wait until the job has processed everything that its inputs hold now."""
+        catch_up.await_positions(self.client, self.describe(), lambda: self._counted_positions, pause)
+
+    # Progress
 
     def pause(self, seconds: float) -> None:
         """Wait, unless the job is stopped."""
@@ -94,34 +151,104 @@ class BaseRunner(ABC, Generic[StatusT]):
     def report(self, **counts: Any) -> None:
         """Replace some counts of the status."""
         self.status = self.status._with(**counts)
+        if self.status.waits_for is None and self._waiting_since is not None:
+            self._waiting_since = None
+            self.publisher.note_change()
 
     def count(self, **rows: int) -> None:
         """Add to some counts of the status."""
         self.report(**{name: getattr(self.status, name) + count for name, count in rows.items()})
 
-    def log_once(self, kind: str, sentence: str) -> None:
+    def note_begun(self) -> None:
+        """Note that an attempt has found its topics, and has saved its start."""
+        self._has_found_topics = True
+        self._counted_positions = self.positions
+        self._release_start()
+
+    def _release_start(self) -> None:
+        if not self.begun.is_set():
+            self.publisher.flush()
+            self.begun.set()
+
+    def note_success(self) -> None:
+        """Note that the job has committed a micro-batch, or has found nothing to do."""
+        self._counted_positions = self.positions
+        if self._waiting_since is not None:
+            return
+        has_recovered = self.health.error is not None
+        is_first = self.health.last_success is None and self.until is None
+        self.health.note_success(monotonic())
+        if has_recovered:
+            LOG.info("%s has recovered", self.title)
+        if has_recovered or is_first:
+            self.publisher.note_change()
+
+    def note_external_commit(self, positions: Mapping[tuple[str, int], int]) -> None:
+        """Publish the positions of a job whose checkpoint is outside the cluster."""
+        try:
+            if not self.positions and self._resumes_untagged_group(positions):
+                tag_legacy_offsets(self.client, self.job)
+            if commits := self.group.commits(positions):
+                self.client.admin().alter_offsets(self.name, commits)
+        except errors.ClosedError:
+            raise
+        except errors.KafkaError as error:
+            self.log_once("group", f"cannot show its lag in group {self.name}: {error}")
+        self.positions = dict(positions)
+        self.publisher.note_change()
+
+    def _resumes_untagged_group(self, positions: Mapping[tuple[str, int], int]) -> bool:
+        """Return whether the previous run published no status, and left exactly these offsets in the group."""
+        first = self.publisher.first
+        if self._known_runs == {self.id} or (first is not None and first.owner is not None):
+            return False
+        committed = self.client.admin().committed_offsets(self.name)
+        return {tuple(partition): commit.offset for partition, commit in committed.items()} == positions
+
+    def note_reset(self) -> None:
+        """Publish the reset of a checkpoint outside the cluster. Like any reset, it has no run id."""
+        self.id = ""
+        self.final_state = "stopped"
+        self.note_id_saved()
+        self.publisher.close(may_create=False)
+
+    # Logging and waiting
+
+    def log_once(self, kind: str, sentence: str, level: int = logging.WARNING) -> None:
         """Log what the job does, unless this run has logged something of this kind."""
         if kind not in self._logged:
             self._logged.add(kind)
-            LOG.warning("%s %s", self.title, sentence)
+            LOG.log(level, "%s %s", self.title, sentence)
 
     def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
-        """Warn, once in a run, that the saved state is from before a failover. `lasting_effect` ends the warning."""
+        """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` ends the warning."""
         if "failover" not in self._logged:
             self._logged.add("failover")
             sentence = f"{self.title} continues after a failover of topic {topic}"
             effect = "results of the last seconds before it may be missing or repeated"
             warnings.warn(f"{sentence}, so {effect}{lasting_effect}", stacklevel=1)
 
+    def show_wait(self, reason: str) -> None:
+        """Enter or stay in the state `waiting`, until `report(waits_for=None)`. Short waits are normal at startup."""
+        is_new = self.status.waits_for != reason
+        self.report(waits_for=reason)
+        self.health.error = None
+        if self._waiting_since is None:
+            self._waiting_since = monotonic()
+        if is_new:
+            self.publisher.note_change()
+        is_notable = self.until is not None or monotonic() - self._waiting_since >= self.quiet_wait
+        level = logging.WARNING if is_notable else logging.INFO
+        self.log_once(f"{level} {reason}", f"waits for {reason}", level)
+
     def wait_for(self, reason: str) -> None:
         """Show what the job waits for, let `start` return, and pause."""
-        self.log_once(reason, f"waits for {reason}")
-        self.report(waits_for=reason)
-        self.begun.set()
+        self.show_wait(reason)
+        self._release_start()
         self.pause(RETRY)
 
     def await_topics(self, topics: Iterable[str]) -> None:
-        """Wait until these topics exist, which did not when they were last asked for."""
+        """Wait until these missing topics exist."""
         missing = list(topics)
         while missing:
             self.wait_for(f"topic {missing[0]}, which does not exist")
@@ -132,35 +259,110 @@ class BaseRunner(ABC, Generic[StatusT]):
                     raise
         self.report(waits_for=None)
 
+    # Ownership
+
     @property
     def has_loaded_state(self) -> bool:
         """Whether an attempt has called `check_owner`."""
         return self._known_runs is not None
 
     def check_owner(self, run: str | None) -> None:
-        """Stop if the id in the state shows that another run or a reset has written it since the first call."""
+        """Stop if the checkpoint's run id shows that another run or a reset has written it since the first call."""
         if self._known_runs is None:
             self._known_runs = {self.id, run}
         if run not in self._known_runs:
             raise self.replaced()
 
     def note_id_saved(self) -> None:
-        """Note that from here on a state without an id is that of a reset."""
+        """Note that this run owns the job. From here on, a checkpoint without a run id is a reset."""
         if self._known_runs is not None:
             self._known_runs.discard(None)
+        self._is_owner = True
+        self.publisher.take_over()
 
     def replaced(self) -> errors.JobError:
-        """Return the error of a run that is not the owner of the state."""
+        """Note that this run has lost the job, and return the error to raise."""
+        self.was_replaced = True
         return self.job.error(f"{self.title} was started or reset elsewhere, so this one has stopped")
 
     def needs_reset(self, problem: str, effect: str) -> errors.JobError:
-        """Return the error for a state that cannot be continued."""
+        """Return the error for a checkpoint that cannot be resumed."""
         return self.job.error(f"{self.title} cannot continue, because {problem}: after reset() {effect}")
 
-    def note_begun(self) -> None:
-        """Note that an attempt has found its topics, and has saved its start."""
-        self._has_found_topics = True
-        self.begun.set()
+    # Status
+
+    @property
+    def state(self) -> str:
+        """The state that the run publishes."""
+        if self.final_state is not None:
+            return self.final_state
+        if self.health.error is not None:
+            return "retrying"
+        return "running" if self._waiting_since is None else "waiting"
+
+    def measure_lag(self) -> int | None:
+        """Return the current lag, or `None` if it cannot be measured."""
+        if not self.positions:
+            return self.own_gauges().get("lag")
+        description = self.describe()
+        positions = registry.by_topic(self._counted_positions or self.positions)
+        report = Report(inputs=description.inputs, partitions=description.partitions, positions=positions)
+        try:
+            return registry.measure_lag(self.client, report, LAG_TIMEOUT)
+        except errors.ClosedError:
+            return None
+
+    def gauges(self) -> dict[str, int]:
+        """Return the measurements that are available now, even after the run has ended."""
+        lag = self.measure_lag()
+        return self.own_gauges() | ({} if lag is None else {"lag": lag})
+
+    @property
+    def is_hurried(self) -> bool:
+        """Whether a caller of `catch_up` is waiting, so that records must not wait for a batching interval."""
+        return bool(self._catch_ups)
+
+    def catch_up(self, pause: Callable[[float], object]) -> None:
+        """Wait until the output includes everything acknowledged so far. `pause` raises to end the wait."""
+        self._catch_ups.append(pause)
+        try:
+            while not self._is_owner:
+                pause(catch_up.POLL)
+            self.await_inputs(pause)
+            catch_up.await_visibility(self.client, [*self.describe().outputs, self.job.state_topic], pause)
+            self.publisher.flush()
+        finally:
+            self._catch_ups.remove(pause)
+
+    def _snapshot(self) -> Update:
+        description = self.describe()
+        status = self.status
+        state = self.state
+        error = self.health.error if state != "stopped" else None
+        counters = {"read": status.read, "written": status.written, "rejected": status.rejected}
+        counters |= {"errors": self.health.error_count, **self.own_gauges()}
+        report = Report(
+            run=self.id,
+            kind=self.kind,
+            state=state,
+            inputs=[redact(name) for name in description.inputs],
+            outputs=[redact(name) for name in description.outputs],
+            partitions=description.partitions,
+            rejected=description.rejected,
+            error=error and redact(error, description.secrets),
+            waits_for=status.waits_for and redact(status.waits_for, description.secrets),
+            host=socket.gethostname(),
+            query=description.query and redact(description.query, description.secrets, _QUERY_LIMIT),
+            details={name: redact(text) for name, text in description.details.items()},
+            lag=counters.pop("lag", None),
+            counters=counters,
+            positions=registry.by_topic(self.positions),
+        )
+        last_success = self.health.last_success
+        age_ms = None if last_success is None else round((monotonic() - last_success) * 1000)
+        return Update(report=report, success_age_ms=age_ms, is_owner=self._is_owner, takes_over=False)
+
+    # Running
 
     def may_pass(self, error: Exception) -> bool:
         """Return whether another attempt may succeed after this error."""
@@ -170,21 +372,43 @@ class BaseRunner(ABC, Generic[StatusT]):
             had_found = self._has_found_topics
             self._has_found_topics = False
             return had_found
-        # The run that this one replaces may have fenced it, before it could see the new state.
+        # The run that this one replaces may have fenced it, before it could see the new checkpoint.
         return isinstance(error, OF_PRODUCER) or error.retriable
 
     def run(self) -> StatusT:
-        """Run until it is stopped, or has caught up. After a failure that may pass it continues from its state."""
-        with suppress(_Stopped):
-            self.prepare()
-            while True:
-                try:
-                    self.attempt()
-                    break
-                except Exception as error:
-                    if not self.may_pass(error):
-                        raise
-                    if not self.stopping.is_set():
-                        LOG.warning("%s tries to continue from its last step: %s", self.title, error)
-                    self.pause(RETRY)
+        """Run until the job is stopped or has reached `until`, and publish how it ended."""
+        if self.publishes_status:
+            self.publisher.start()
+        has_failed = False
+        try:
+            with suppress(_Stopped):
+                self.run_attempts()
+        except BaseException as error:
+            has_failed = not isinstance(error, KeyboardInterrupt | SystemExit) and not self.was_replaced
+            if has_failed:
+                self.health.note_error(_message(error), monotonic())
+            raise
+        finally:
+            self._counted_positions = self.positions
+            self.final_state = "failed" if has_failed else "stopped"
+            if self.publishes_status:
+                self.publisher.close(may_create=has_failed and self.lists_failure)
         return self.status
+
+    def run_attempts(self) -> None:
+        """Prepare, and make attempts until one returns or raises a permanent error."""
+        self.prepare()
+        self.lists_failure |= self.until is None
+        while True:
+            try:
+                self.attempt()
+            except Exception as error:
+                if not self.may_pass(error):
+                    raise
+                if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
+                    LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)
+                    self.publisher.note_change()
+                self.pause(self.health.retry_delay(monotonic()))
+            else:
+                self.note_success()
+                return

@@ -4,132 +4,137 @@ from __future__ import annotations
 
 import argparse
 import logging
+import math
 import os
 import runpy
 import signal
 import sys
 import threading
+import time
 import traceback
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
+from strandline._base.clock import monotonic
+from strandline._jobs import monitoring
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import LOG, Run, halt
+from strandline._jobs.supervisor import Supervisor
 from strandline.errors import JobError, KafkaError
 
 # How long a stop by a signal may take for all jobs together, in seconds. Supervisors kill a process after 30.
 DEADLINE = 25.0
-# The name after `strandline_pipeline_`, the field of the status, the type and the text of each metric.
-METRICS = [
-    ("rows_read_total", "read", "counter", "Rows that were read."),
-    ("rows_written_total", "written", "counter", "Rows that were committed to the output."),
-    ("rows_rejected_total", "rejected", "counter", "Rows that were sent to the topic or table of rejected rows."),
-    ("rows_waiting", "waiting", "gauge", "Rows in open windows."),
-    ("lag", "lag", "gauge", "Offsets that are not read yet; for a capture, bytes of WAL."),
-    ("wal_bytes", "wal_bytes", "gauge", "Bytes of WAL that the slot of a capture keeps on the server's disk."),
-]
+# With --keep-going, how long one job's startup may delay the next job's, in seconds.
+_STARTUP_PATIENCE = 10.0
 
 
-def metrics(running: dict[str, Run[Any]]) -> str:
-    """Return the metrics in Prometheus' format."""
-    lines = []
-    for name, field, kind, text in METRICS:
-        name = f"strandline_pipeline_{name}"
-        values = {it: getattr(live._runner.status, field, None) for it, live in running.items()}
-        samples = [f'{name}{{pipeline="{it}"}} {value}' for it, value in values.items() if value is not None]
-        if samples or field != "wal_bytes":
-            lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}", *samples]
-    return "\n".join(lines) + "\n"
+def _parser() -> argparse.ArgumentParser:
+    description = "Run the pipelines, views, exports, captures, sinks and mirrors that a Python file defines."
+    parser = argparse.ArgumentParser("strandline run", description=description)
+    parser.add_argument("file", type=Path, metavar="FILE.py", help="a file that assigns jobs to variables")
+    parser.add_argument("--until", choices=["latest", "end"], help="catch up and exit; end also closes open windows")
+    keep_going = "when a job fails, keep the others running and restart it with backoff (no restart with --until)"
+    parser.add_argument("--keep-going", action="store_true", help=keep_going)
+    parser.add_argument("--metrics", metavar="[HOST:]PORT", help="serve /metrics and /healthz (default host 127.0.0.1)")
+    return parser
 
 
-class _Server(ThreadingHTTPServer):
-    running: dict[str, Run[Any]]
-
-
-class _Handler(BaseHTTPRequestHandler):
-    server: _Server
-
-    def do_GET(self) -> None:
-        if self.path != "/metrics":
-            return self.send_error(404, "the metrics are at /metrics")
-        self.send_response(200)
-        self.send_header("Content-Type", "text/plain; version=0.0.4")
-        self.end_headers()
-        self.wfile.write(metrics(dict(self.server.running)).encode())
-        return None
-
-    def log_message(self, *_: object) -> None:
-        """Log no request."""
-
-
-def _serve(address: str, running: dict[str, Run[Any]]) -> None:
-    host, _, port = address.rpartition(":")
-    server = _Server((host or "127.0.0.1", int(port)), _Handler)
-    server.running = running
-    print(f"metrics: http://{host or '127.0.0.1'}:{server.server_port}/metrics", flush=True)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+def _load(file: Path, parser: argparse.ArgumentParser) -> dict[str, BaseJob[Any]]:
+    """Run a file, and return the jobs in its variables, lists and dicts."""
+    sys.path.insert(0, str(file.resolve().parent))
+    values: list[object] = []
+    for value in runpy.run_path(str(file)).values():
+        if type(value) is dict:
+            values += value.values()
+        else:
+            values += value if type(value) in (list, tuple) else [value]
+    jobs: dict[str, BaseJob[Any]] = {}
+    for job in values:
+        if isinstance(job, BaseJob) and (other := jobs.setdefault(job.name, job)) is not job:
+            kind = job._kind if job._kind == other._kind else "job"
+            parser.error(f"{file} has two {kind}s named {job.name!r}: rename one")
+    if not jobs:
+        factories = "client.pipeline(...), view(...), export(...), sink(...) or capture(...)"
+        parser.error(f"{file} defines no job: assign the result of {factories} to a variable")
+    return jobs
 
 
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
-    description = "Run the jobs in the variables of a file: pipelines, views, exports, sinks, captures and mirrors."
-    parser = argparse.ArgumentParser("strandline run", description=description)
-    parser.add_argument("file", type=Path, metavar="FILE.py")
-    until = "catch up and end, instead of waiting for SIGTERM; end also closes the open windows"
-    parser.add_argument("--until", choices=["latest", "end"], help=until)
-    parser.add_argument("--metrics", metavar="[HOST:]PORT", help="serve Prometheus' metrics; by default on 127.0.0.1")
+    parser = _parser()
     given = parser.parse_args(arguments)
     if not given.file.is_file():
-        parser.error(f"there is no file {given.file}")
+        parser.error(f"file {given.file} not found")
     if given.metrics and (given.until or not given.metrics.rpartition(":")[2].isdigit()):
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    sys.path.insert(0, str(given.file.resolve().parent))
-    found: dict[str, BaseJob[Any]] = {}
-    for value in runpy.run_path(str(given.file)).values():
-        items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
-        for it in (it for it in items if isinstance(it, BaseJob)):
-            if (other := found.setdefault(it.name, it)) is not it:
-                kind = it._kind if it._kind == other._kind else "job"
-                parser.error(f"{given.file} has two {kind}s named {it.name!r}: rename one")
-    if not found:
-        advice = (
-            "assign the result of client.pipeline(...), view(...), export(...), sink(...) or capture(...) to a variable"
-        )
-        parser.error(f"{given.file} has no pipeline: {advice}")
+    jobs = _load(given.file, parser)
     try:
-        found = _in_order(found)
-        _create_links(list(found.values()))
+        jobs = _in_order(jobs)
+        _create_links(list(jobs.values()), keep_going=given.keep_going)
         if given.until:
-            for name, job in found.items():
-                print(f"{name}: {job.run(until=given.until)}")
-        else:
-            _follow(found, given.metrics)
-    except (JobError, KafkaError, OSError) as error:
-        print(f"strandline: {error}", file=sys.stderr)
-        return 1
-    except Exception:
-        traceback.print_exc()
+            return _run_once(jobs, given.until, keep_going=given.keep_going)
+        _follow(jobs, given.metrics, keep_going=given.keep_going)
+    except Exception as error:
+        _print_error(error)
         return 1
     return 0
 
 
+def _print_error(error: Exception) -> None:
+    if isinstance(error, JobError | KafkaError | OSError):
+        print(f"strandline: {error}", file=sys.stderr)
+    else:
+        traceback.print_exception(error)
+
+
+def _run_once(jobs: dict[str, BaseJob[Any]], until: Literal["latest", "end"], *, keep_going: bool) -> int:
+    exit_code = 0
+    for name, job in jobs.items():
+        try:
+            print(f"{name}: {job.run(until=until)}")
+        except Exception as error:
+            if not keep_going:
+                raise
+            print(f"{name}: failed")
+            _print_error(error)
+            exit_code = 1
+    return exit_code
+
+
+def _upstream_jobs(jobs: dict[str, BaseJob[Any]]) -> dict[str, set[str]]:
+    """Return, for each job, the other jobs that write its inputs."""
+    upstream = {}
+    for name, job in jobs.items():
+        inputs = job._reads()
+        inputs |= {source[len("views.") :] for source in inputs if source.lower().startswith("views.")}
+        upstream[name] = {other for other, writer in jobs.items() if any(map(writer._writes, inputs))} - {name}
+    return upstream
+
+
 def _in_order(jobs: dict[str, BaseJob[Any]]) -> dict[str, BaseJob[Any]]:
-    """Put each job after those whose topics it reads, so that `--until` leaves nothing between them."""
-    waiting, ordered = list(jobs.values()), {}
-    while waiting:
-        free = (it for it in waiting if not any(of is not it and any(map(of._writes, it._reads())) for of in waiting))
-        first = next(free, waiting[0])
-        waiting.remove(first)
-        ordered[first.name] = first
+    """Sort each job after those that feed it, so that `--until` leaves no lag between them."""
+    upstream = _upstream_jobs(jobs)
+    pending = list(jobs)
+    ordered = {}
+    while pending:
+        name = next((name for name in pending if upstream[name].isdisjoint(pending)), pending[0])
+        pending.remove(name)
+        ordered[name] = jobs[name]
     return ordered
 
 
-def _create_links(jobs: list[BaseJob[Any]]) -> None:
-    """Create the outputs that other jobs read, because pipelines that read each other would wait for ever."""
+def _create_links(jobs: list[BaseJob[Any]], *, keep_going: bool = False) -> None:
+    """Create the outputs that other jobs read, because pipelines that read each other would wait forever."""
+    inputs = {job.name: job._reads() for job in jobs}
     for job in jobs:
-        job._create_outputs({topic for it in jobs if it is not job for topic in it._reads()})
+        read_by_others = [topics for name, topics in inputs.items() if name != job.name]
+        try:
+            job._create_outputs(set().union(*read_by_others))
+        except (JobError, KafkaError) as error:
+            if not keep_going:
+                raise
+            LOG.warning("could not create the outputs of job %r: %s", job.name, error)
 
 
 def _end_process(signals: list[int]) -> None:
@@ -140,8 +145,8 @@ def _end_process(signals: list[int]) -> None:
         os._exit(128 + signals[0])
 
 
-def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
-    """Run jobs until a signal arrives, or one of them fails."""
+def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool) -> None:
+    """Run jobs until a signal arrives, or until one ends. With `keep_going`, until none is left to restart."""
     signals: list[int] = []
     deadline = threading.Timer(DEADLINE, _end_process, [signals])
     deadline.daemon = True
@@ -153,22 +158,38 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None) -> None:
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, on_signal)
-    running: dict[str, Run[Any]] = {}
+    supervisors: dict[str, Supervisor] = {}
+
+    def runs() -> dict[str, Run[Any]]:
+        return {name: supervisor.run for name, supervisor in list(supervisors.items())}
+
+    def start(job: BaseJob[Any], *, has_upstream: bool) -> Supervisor:
+        patience_ends = monotonic() + (_STARTUP_PATIENCE if keep_going else math.inf)
+        return Supervisor(job, has_upstream=has_upstream, is_cancelled=lambda: signals or monotonic() > patience_ends)
+
+    def should_continue() -> bool:
+        if not keep_going:
+            return all(run.running for run in runs().values())
+        for supervisor in supervisors.values():
+            if not signals:
+                supervisor.check()
+        return not all(supervisor.is_done for supervisor in supervisors.values())
+
     if address:
-        _serve(address, running)
+        print(f"metrics: {monitoring.serve(address, runs)}/metrics", flush=True)
     try:
         # Readers first: one that starts at "latest" would miss what the others write before that.
-        for name, job in reversed(jobs.items()):
-            job._stop_earlier()
-            running[name] = Run(job._new_runner(None), lambda: signals)
+        for name, upstream in reversed(_upstream_jobs(jobs).items()):
+            supervisors[name] = start(jobs[name], has_upstream=bool(upstream))
         print(f"running: {', '.join(jobs)}", flush=True)
-        while not signals and all(live.running for live in running.values()):
-            next(iter(running.values())).wait(0.1)
+        while not signals and should_continue():
+            time.sleep(0.1)
     finally:
-        halt(running.values())
+        halt(runs().values())
         deadline.cancel()
         if not signals:
-            for harm in filter(None, (live._runner.left_behind() for live in running.values())):
+            for harm in filter(None, (run._runner.left_behind() for run in runs().values())):
                 print(f"strandline: all jobs of the file have stopped, and {harm}", file=sys.stderr)
-    for live in running.values():
-        live.status()
+    if not (keep_going and signals):
+        for run in runs().values():
+            run.status()

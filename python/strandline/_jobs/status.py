@@ -19,10 +19,10 @@ class _Counts(NamedTuple):
 
 
 class JobStatus(_Counts):
-    """What a job has done since it was started, and how far it lags.
+    """A job's progress since it started, and its lag.
 
-    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet.
-    ``waits_for`` names what it waits for, such as a topic that does not exist, and what ends the wait.
+    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of committed input records that the output
+    does not reflect yet. ``waits_for`` describes what the job is waiting for, such as a missing topic.
 
     Examples
     --------
@@ -57,17 +57,15 @@ class JobStatus(_Counts):
 
 
 class PipelineStatus(JobStatus):
-    """What a pipeline, a sink or a capture has done since it was started.
+    """The progress of a pipeline, sink or capture since it started.
 
-    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
-    ``closed`` the end of its last closed window in milliseconds since 1970. As a tuple it has these five.
+    As a tuple, it contains the rows ``read``, ``written`` and ``rejected``, the ``lag`` in records, and ``closed``: the
+    end of the last closed window, in milliseconds since the epoch.
 
-    A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
-    These two include the rows that an earlier run has left waiting.
+    An accepted row is either ``used`` (passed to the query) or ``waiting`` in an open window. Both counts include rows
+    that an earlier run left waiting. ``waits_for`` names the partition, topic or upstream pipeline that blocks it.
 
-    ``waits_for`` names the partition, the topic or the earlier pipeline that it waits for, and what ends the wait.
-
-    The ``lag`` of a capture is in bytes of WAL, and ``wal_bytes`` is the WAL that its slot keeps on the server's disk.
+    For a capture, ``lag`` is in WAL bytes, and ``wal_bytes`` is the WAL that its replication slot retains.
 
     Examples
     --------

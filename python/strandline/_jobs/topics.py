@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline.scan import Scan
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -25,6 +27,17 @@ OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 MARKERS = 0.002
 # The longest wait until a broker knows a new topic, in seconds.
 SPREADING = 10.0
+# The longest wait for the markers of a committed transaction, in seconds.
+SETTLING = 10.0
+# Small segments, because only closed ones are compacted.
+STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
+# The largest backlog in a partition whose records are counted. Beyond it, every offset counts as a record.
+_MAX_COUNTED = 100_000
+
+
+def is_topic_name(name: str) -> bool:
+    """Return whether an input or output is a topic rather than a path, URL or database table."""
+    return re.fullmatch(r"[\w.-]+", name, re.ASCII) is not None
 
 
 def exists(client: Connected, topic: str) -> bool:
@@ -84,6 +97,19 @@ def await_markers(
         pause(seconds)
         seconds = min(2 * seconds, 0.1)
     return False
+
+
+def unread_records(log: Scan, positions: Mapping[int, int]) -> int:
+    """Return how many of a scan's records follow these positions, excluding markers and aborted records."""
+    estimated = 0
+    counted = []
+    for partition, (first, end) in log.ranges.items():
+        position = max(first, positions.get(partition, first))
+        if end - position > _MAX_COUNTED:
+            estimated += end - position
+        elif position < end:
+            counted.append((partition, position, end))
+    return estimated + (Scan(log._native.within(counted)).count() if counted else 0)
 
 
 def lag_of(ranges: Ranges, positions: Mapping[int, int]) -> int:

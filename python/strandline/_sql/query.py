@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base.optional import needs
-from strandline._sql import hints, job_tables, names, syntax
+from strandline._sql import hints, job_tables, names, stale, syntax
 from strandline._sql.narrowing import Narrowing
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
@@ -59,6 +59,7 @@ def sql(
     if found.of_jobs and end is not None:
         name = ".".join(next(iter(found.of_jobs)))
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: read its topic under latest")
+    stale.warn(client, found.of_jobs, known)
     topics = found.topics
     tables = found.given | _scans(topics, start, end, options)
     for key, of_job in found.of_jobs.items():

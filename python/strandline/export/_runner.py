@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -11,6 +11,8 @@ import pyarrow as pa
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
+from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.description import Description
 from strandline._jobs.display import newest_rows
 from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of, topic_id
@@ -45,13 +47,25 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def __init__(self, spec: ExportSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
-        super().__init__(spec.name, client, until, JobStatus())
+        super().__init__(spec.name, client, until, JobStatus(), spec.start)
         self.spec = spec
         self.topic = client.topic(spec.topic)
         self.ownership = Ownership(self, FORMAT, ", which says what it has written")
         # The offsets at which a run with `until` ends.
         self.goal: dict[int, int] | None = None
         self._start = spec.start
+
+    def describe(self) -> Description:
+        """Return the topic and the target."""
+        spec = self.spec
+        return Description(
+            inputs=[spec.topic],
+            outputs=[spec.target],
+            partitions={} if spec.partitions is None else {spec.topic: spec.partitions},
+            rejected=spec.rejected_topic if spec.errors == "reject" else None,
+            details={"format": spec.format},
+            secrets=list(spec.storage_options.values()),
+        )
 
     def new_target(self) -> Target:
         """Return the target, whose library is imported only if it is needed."""
@@ -130,7 +144,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         with self._explained():
             saved = self.new_target().positions(state, lineage, list(log.ranges))
         positions = {partition: lineage.rewound(state["id"], partition, at) for partition, at in saved.items()}
-        return JobStatus(lag=topics.lag_of(log.ranges, positions))._with(waits_for=waits_for)
+        return JobStatus(lag=topics.unread_records(log, positions))._with(waits_for=waits_for)
 
     def attempt(self) -> None:
         """Continue from the state with a new producer."""
@@ -224,8 +238,9 @@ class _Steps:
             self._export_until(runner.goal, time.time())
             self._log.settle_all()
             return
-        while True:
-            self._export_until(*self._await_records())
+        with closing(Arrivals(runner.client, runner.pause)) as arrivals:
+            while True:
+                self._export_until(*self._await_records(arrivals))
 
     def _unread(self, ends: dict[int, int] | None = None) -> NativeScan:
         """Return the records after the positions, and before these ends. Stop if some of them are gone."""
@@ -246,7 +261,7 @@ class _Steps:
         self._runner.report(lag=topics.lag_of(scan.ranges, self._positions))
         return scan._native.within([it for it in ranges if it[1] < it[2]])
 
-    def _await_records(self) -> tuple[dict[int, int], float]:
+    def _await_records(self, arrivals: Arrivals) -> tuple[dict[int, int], float]:
         """Wait until a record has waited for `every`, or the records fill a step. Return their ends, and the time."""
         due = None
         chores_at = monotonic()
@@ -255,9 +270,10 @@ class _Steps:
             records = self._unread()
             if not records.ranges:
                 self._state["unread_since"] = now
+                self._runner.note_success()
             elif due is None:
                 due = monotonic() + self._spec.every
-            if due is not None and monotonic() >= due:
+            if due is not None and (monotonic() >= due or self._runner.is_hurried):
                 return _ends(records), now
             if monotonic() >= chores_at:
                 if records.ranges and records.estimated_size() >= STEP_BYTES:
@@ -265,7 +281,10 @@ class _Steps:
                 self._runner.ownership.check()
                 self._log.heartbeat()
                 chores_at = monotonic() + _CHORES
-            self._runner.pause(min(_POLL, self._spec.every))
+            if records.ranges:
+                self._runner.pause(min(_POLL, self._spec.every))
+            else:
+                arrivals.wait(self._runner.positions)
 
     def _export_until(self, ends: dict[int, int], ends_at: float) -> None:
         """Take steps up to these offsets, which were the ends of the topic at that time."""
@@ -356,6 +375,7 @@ class _Steps:
         self._runner.count(read=step.record_count, written=0 if rows is None else rows.num_rows)
         self._state["unfinished"] = None
         self._commit()
+        self._runner.note_success()
 
 
 def _ends(records: NativeScan) -> dict[int, int]:

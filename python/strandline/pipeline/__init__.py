@@ -1,4 +1,4 @@
-"""Ordinary SQL or DataFrame code, run on a stream exactly once: the result of `Client.pipeline`.
+"""Exactly-once stream processing with SQL or DataFrame code; see `Client.pipeline`.
 
 >>> import pyarrow as pa, strandline as sl
 >>> with sl.Cluster() as cluster, cluster.producer() as producer:
@@ -86,26 +86,41 @@ def rows(
     parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null", "reject"] = "raise",
 ) -> Rows:
-    """Describe an input of a pipeline whose records are events.
+    """Define a pipeline input that reads a topic as a stream of events.
 
     Parameters
     ----------
     topic : str or Topic
         The topic to read.
     time : str, default "timestamp"
-        The column with each row's time: a timestamp, a date, ISO 8601 or a number. By default the record's timestamp.
-        A path such as "meta.at" names a field within an object. Without a window, the partitions are merged by it.
+        The event time column: a timestamp, date, ISO 8601 string or number. The default is the record timestamp. Use a
+        path such as "meta.at" for a nested field. Without a window, partitions are merged in this order.
     unit : {"s", "ms", "us", "ns"}, optional
-        What a time that is a number counts since 1970; by default milliseconds. It may have a fraction.
-    before, after : float, str or timedelta
-        Margins: each call also gets the rows of this long before and after its windows.
-    partitions, columns, key_format, schema, parse_dates
-        As in `Topic.scan`, but `columns` names each field.
+        The unit of a numeric time since the epoch, which may be fractional. The default is milliseconds.
+    before : float, str or timedelta, default "0s"
+        A margin: each call also receives the rows from this long before its windows.
+    after : float, str or timedelta, default "0s"
+        A margin: each call also receives the rows from this long after its windows.
+    partitions : list of int, optional
+        The partitions to read. The default is all of them.
+    columns : list of str, or dict of str to str, optional
+        The fields and record columns to read. A dict maps new names to their sources.
+    key_format : str, default "binary"
+        How to decode record keys, such as "text", "json", "int64" or "schema".
     value_format : str, optional
-        As in `Topic.scan`. By default it is "schema" for Avro and Protobuf, and otherwise "json". The first records
-        decide that and "auto", and the choice is saved with the pipeline's state.
+        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
+        the first records and saved in the checkpoint.
+    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+        The types of the value's fields. By default they are inferred.
+    parse_dates : bool or list of str, default False
+        Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
     errors : {"raise", "null", "reject"}, default "raise"
-        As in `Topic.scan`. With "reject" a record that cannot be decoded is a rejected row.
+        Whether a malformed record stops the pipeline, yields nulls, or goes to the topic `NAME-rejected`.
+
+    Returns
+    -------
+    Rows
+        A value for a pipeline's `inputs`.
     """
     topic = convert.topic("topic", topic)
     if unit not in (None, "s", "ms", "us", "ns"):
@@ -136,20 +151,35 @@ def table(
     parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null"] = "raise",
 ) -> Table:
-    """Describe an input of a pipeline that has the last row of each key of a topic. A tombstone removes its key.
+    """Define a pipeline input that holds the latest row per key of a topic. A tombstone deletes its key.
 
     Parameters
     ----------
     topic : str or Topic
         The topic to read.
     key : str, default "key"
-        The column with the key. If the values have no such field, it is the record's key as text. The column `key`
-        itself is the record's key in its `key_format`, as in `rows`.
-    key_format : str, optional
-        The format of the records' keys if they are no text, as in `Topic.scan`: "int64", "schema" and others.
-    partitions, columns, value_format, schema, parse_dates, errors
-        As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output,
-        needs a `schema`.
+        The key column. If the values have no such field, it contains the record key as text. The column `key` itself is
+        decoded with `key_format`.
+    partitions : list of int, optional
+        The partitions to read. The default is all of them.
+    columns : list of str, or dict of str to str, optional
+        The fields and record columns to read. A dict maps new names to their sources.
+    key_format : str, default "binary"
+        How to decode record keys, such as "text", "json", "int64" or "schema".
+    value_format : str, optional
+        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
+        the first records and saved in the checkpoint.
+    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+        The types of the value's fields. Required for an empty topic, such as the pipeline's own output.
+    parse_dates : bool or list of str, default False
+        Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
+    errors : {"raise", "null"}, default "raise"
+        Whether a malformed record stops the pipeline or yields nulls.
+
+    Returns
+    -------
+    Table
+        A value for a pipeline's `inputs`.
     """
     topic = convert.topic("topic", topic)
     if str(errors) in ("reject", "column"):
@@ -168,18 +198,23 @@ def table(
 
 
 def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> State:
-    """Describe an input that belongs to its pipeline: the result with the input's name replaces its rows by key.
+    """Define keyed state: a pipeline input into which the result with the same name is upserted.
 
-    It is committed with each step to the compacted topic `NAME-state-INPUT`, and `Pipeline.reset` empties it.
+    The state is committed with each micro-batch to the compacted topic `NAME-state-INPUT`. `Pipeline.reset` clears it.
 
     Parameters
     ----------
     key : str or list of str
-        The columns that identify a row. If each input of rows has them, a call gets only the keys of its rows.
+        The columns that identify a row. If every `rows` input has them, a call receives only the keys in its batch.
     schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass
-        All its columns, with those of the key.
+        All columns, including the key.
     ttl : float, str or timedelta, optional
-        Drops a key this long after its last row, by the time of the rows.
+        Expire a key this long after its last row, in event time.
+
+    Returns
+    -------
+    State
+        A value for a pipeline's `inputs`.
 
     Examples
     --------
@@ -202,16 +237,21 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
 
 
 def sessions(gap: Duration, *, by: str | list[str], longest: Duration | None = None) -> Sessions:
-    """Describe the `window` of a pipeline whose windows are sessions. Each row gets `window_start` and `window_end`.
+    """Define session windows. Each row gets the columns `window_start` and `window_end`.
 
     Parameters
     ----------
     gap : float, str or timedelta
-        A session ends this long after its last row. A row at exactly that time begins the next one.
+        The inactivity after which a session ends. A row at exactly that time starts the next session.
     by : str or list of str
-        The columns whose values have sessions of their own, in all inputs of rows together.
+        The columns that identify a session's key, across all `rows` inputs.
     longest : float, str or timedelta, optional
-        A session ends this long after its first row at the latest. Without it, a key without pauses fills the memory.
+        The maximum session length. Without it, a continuously active key eventually exceeds the memory limit.
+
+    Returns
+    -------
+    Sessions
+        A value for a pipeline's `window`.
     """
     return Sessions(
         _positive("gap", gap), _column_names("by", by), None if longest is None else _positive("longest", longest)
@@ -259,57 +299,55 @@ def _named(inputs: Any) -> dict[str, Any]:
 
 
 class Pipeline(BaseJob[PipelineStatus]):
-    """A query that runs on slices of its inputs, and whose results are written exactly once.
+    """A query that runs on micro-batches of its inputs and writes its results exactly once.
 
-    It is created by `Cluster.pipeline` and `Client.pipeline`, which take the arguments after `client`. The page on
-    pipelines has the semantics.
+    Create one with `Cluster.pipeline` or `Client.pipeline`. Rejected rows go to the topic `NAME-rejected`.
 
     Parameters
     ----------
     client : Cluster, Client or None
-        `None` is enough for `apply`.
+        The cluster with the topics. `apply` works with `None`.
     name : str
-        Its transactional id and its group. Its state is in the topic `NAME-state`, its rejected rows in
-        `NAME-rejected`.
+        The job name, also used as its transactional id and consumer group. A run resumes from the
+        checkpoint in the topic `NAME-state`.
     query : str, dict of str to str, or callable
-        SQL for DuckDB, or a function with a parameter for each input, whose annotation selects polars, pandas or
-        pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
-        `window_end` of all windows of the call, also of empty ones. In SQL, a dict has a statement for each topic or
-        state.
-    inputs : str, list, or dict of str to rows, table, state or frame
-        A name or a `Topic` means `rows` of that topic. Outside a dict, an input has the name of its topic. Each call
-        gets a frame whole.
-    output : str, optional
-        The topic for the results. It is created if it does not exist.
-    key : str or list of str, optional
-        The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic.
+        DuckDB SQL, a dict with one statement per output topic or state, or a function. The function has
+        one parameter per input, whose annotation selects polars, pandas or pyarrow, and returns a
+        DataFrame or a dict of DataFrames by topic. A parameter or table named `windows` receives
+        `window_start` and `window_end` for every window in the call, including empty ones.
+    inputs : str, list, or dict of str to rows, table, state or DataFrame
+        The query's inputs. A topic name or `Topic` is shorthand for `rows`. Outside a dict, an input is
+        named after its topic. A DataFrame is passed in full to every call.
+    output : str or Topic, optional
+        The output topic, which is created if necessary.
+    key : str, list of str, or dict, optional
+        The columns that form the record key. Use a dict to set them per topic.
     keep_key : bool, default True
-        Whether those columns stay in the value too.
+        Whether the key columns also appear in the value.
     tombstones : str or dict of str to str, optional
-        A column of booleans: a row with `True` deletes its key from its topic or state. A dict has it by result.
+        A boolean column; a row with `True` deletes its key. Use a dict to set it per result.
     value_format : {"json", "json-schema", "avro", "protobuf"}, optional
-        The default is as in `Producer.send`: "json" without `output_schema`.
+        The output encoding. Without `output_schema`, the default is "json".
     output_schema : Schema or dict of str to Schema, optional
-        The schema of the output's values, as in `Producer.send`; a dict has it by topic. Without it, the types of each
-        result follow its values.
+        The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
     window : float, str, timedelta or sessions, optional
-        The length of tumbling windows, which may be months or years: "1mo", "1y". Without one, each call gets the rows
-        that are new.
+        The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, each call receives
+        the new rows.
     every : float, str or timedelta, optional
-        The time between the starts of overlapping windows. The query gets a row once for each of its windows.
-    zone : str, optional
-        The time zone whose days, weeks (from Monday) or months are the windows, such as "Europe/Berlin".
+        The interval between hopping windows. The query receives a row once per window that contains it.
+    zone : str or ZoneInfo, optional
+        The time zone for windows of days, weeks (from Monday) or months, such as "Europe/Berlin".
     lateness : float, str or timedelta, default "0s"
-        How far rows of one partition may be out of order.
+        How far out of order the rows within a partition may be.
     idle : float, str, timedelta or None, default "30s"
-        After how long a partition without new records stops keeping windows open.
+        How long a partition without new records keeps windows open.
     start : position, default "earliest"
-        Where a pipeline without a state begins, as in `Topic.scan`: records before it are skipped, also if they arrive
-        later. If it is a time, and the inputs' times are the records' timestamps, the whole window of that time counts.
+        Where to start without a checkpoint. Earlier records are skipped, even if they arrive later. When
+        windows use record timestamps, a start time includes its whole window.
     batch_rows : int, default 250000
-        The most offsets that one step reads.
+        The maximum number of offsets per micro-batch.
     memory : int or str, default "2GiB"
-        The most bytes for the rows of open windows.
+        The memory limit for rows in open windows.
     """
 
     _kind = "pipeline"
@@ -368,7 +406,7 @@ class Pipeline(BaseJob[PipelineStatus]):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The job's name."""
         return self._spec.name
 
     @property
@@ -404,44 +442,57 @@ class Pipeline(BaseJob[PipelineStatus]):
         frame: FrameKind | None = None,
         check: bool = True,
     ) -> Any:
-        """Return the results for the records between two positions, with the windows that are open. Writes nothing.
+        """Compute the results for a range of records, including open windows, without writing anything.
 
-        A warning counts the rows that would be rejected. Another one says if the order of the rows of a key depends on
-        the slices.
+        Warns if rows would be rejected, or if the order of a key's rows depends on the batching.
 
         Parameters
         ----------
-        start, end : position
-            As in `Topic.scan`.
+        start : position, default "earliest"
+            The first offset or time to read.
+        end : position, default "latest"
+            The offset or time at which to stop, exclusive.
         frame : {"polars", "pandas", "pyarrow"}, optional
-            By default the kind that the function takes; for SQL the first of these that is installed.
+            The result type. The default is the function's input type; for SQL, the first of these that is installed.
         check : bool, default True
-            Runs the query on slices too.
+            Also run the query on smaller batches, and compare the results.
 
         Returns
         -------
-        frame, or dict of str to frame if there are several results
-            A state begins empty, and its last rows are among the results.
+        DataFrame, or dict of str to DataFrame
+            A dict if there are several results. Each state starts empty, and its final rows are a result.
 
         Raises
         ------
         PipelineError
-            If the slices give another result, as with a `GROUP BY` without `window_start`.
+            If the result depends on the batching, as with a `GROUP BY` that omits `window_start`.
         """
         from strandline.pipeline import _preview as preview
 
         return self._shown(preview.of_topics(self._spec, self._client, start, end), frame, check)
 
     def apply(self, frames: Mapping[str, Any], *, frame: FrameKind | None = None, check: bool = True) -> Any:
-        """Return the results for frames instead of topics, as `preview` does. This is for tests, and needs no cluster.
+        """Compute the results for DataFrames instead of topics. This needs no cluster, so it suits unit tests.
 
         Parameters
         ----------
-        frames : dict of str to frame
-            One for each input of a topic. Its rows count as one partition, in their order. The input's `columns`
-            and `schema` apply. It has only those columns of records, such as `timestamp`, that the frame has.
-        frame, check
-            As in `preview`.
+        frames : dict of str to DataFrame
+            One DataFrame per topic input, treated as a single partition. The input's `columns` and `schema` apply.
+            Record columns such as `timestamp` exist only if the DataFrame contains them.
+        frame : {"polars", "pandas", "pyarrow"}, optional
+            The result type. The default is the function's input type; for SQL, the first of these that is installed.
+        check : bool, default True
+            Also run the query on smaller batches, and compare the results.
+
+        Returns
+        -------
+        DataFrame, or dict of str to DataFrame
+            A dict if there are several results. Each state starts empty, and its final rows are a result.
+
+        Raises
+        ------
+        PipelineError
+            If the result depends on the batching, as with a `GROUP BY` that omits `window_start`.
 
         Examples
         --------
@@ -469,39 +520,42 @@ class Pipeline(BaseJob[PipelineStatus]):
         return results[output] if [*results] == [output] else results
 
     def run(self, until: Literal["latest", "end"] | None = None) -> PipelineStatus:
-        """Catch up, and then follow the inputs until Ctrl-C. A pipeline of this name that runs elsewhere is fenced.
+        """Run the pipeline in the calling thread until Ctrl-C, taking over from any process that runs it.
 
         Parameters
         ----------
         until : {"latest", "end"}, optional
-            Returns once the records that exist now are read. With "latest", open windows stay open for the next run.
-            "end" is for inputs that are complete: it closes all windows, so rows that come for them later are late.
-            Without `until`, it waits for inputs that do not exist yet.
+            Return once all existing records are read. "latest" leaves windows open for the next run. "end" closes them,
+            so rows that arrive for them afterwards are late. Without `until`, the pipeline waits for missing inputs.
 
         Returns
         -------
         PipelineStatus
-            The numbers of rows that were `read`, `written` and `rejected` or are `waiting` in open windows, the `lag`,
-            and the end of the last closed window, `closed_at`.
+            The row counts, the `lag`, and the end of the last closed window.
 
         Raises
         ------
         PipelineError
-            If it was started elsewhere, or its state cannot be continued.
+            If another process takes over, or the checkpoint cannot be resumed.
         """
         return super().run(until)
 
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
-        """Stop it wherever it runs, forget its position, and empty its `state` inputs.
+        """Stop the pipeline wherever it runs, discard its checkpoint, and clear its `state` inputs.
 
-        What it has written stays, and may be written again. It warns if a pipeline may then read it twice.
+        Existing output remains and may be written again. Warns if a pipeline could then count rows twice.
 
         Parameters
         ----------
         start : position, optional
-            Where the next run begins, as in `Topic.scan`; by default at the pipeline's `start`.
+            The offset or time at which the next run starts. The default is the pipeline's `start`.
         clear : bool, default False
-            Also deletes all records of its outputs, also those of other producers.
+            Also delete every record in the output topics, including those from other producers.
+
+        Raises
+        ------
+        PipelineError
+            If the name belongs to another kind of job.
         """
         from strandline.pipeline import _topics as topics
         from strandline.pipeline._starts import fixed

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from strandline._base.arrow import as_table
-from strandline._jobs.log import STATE_CONFIGS
 from strandline._jobs.origins import lineage_of, topic_id
+from strandline._jobs.topics import STATE_CONFIGS
 from strandline._schemas import to_arrow
 from strandline.pipeline._lanes import KEY, TIME, TOMBSTONE
 from strandline.pipeline._topics import retention_of

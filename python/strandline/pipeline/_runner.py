@@ -5,13 +5,15 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
+from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.description import Description
 from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
-from strandline._jobs.topics import exists, lag_of
+from strandline._jobs.topics import exists, unread_records
 from strandline.pipeline._starts import latest
 from strandline.pipeline._steps import QueryFailed, Steps
 from strandline.pipeline._writer import FORMAT, StepWriter
@@ -23,6 +25,15 @@ if TYPE_CHECKING:
     from strandline.pipeline._lanes import Key
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
+
+
+def _text_of(query: object) -> str:
+    if isinstance(query, str):
+        return query
+    if isinstance(query, dict):
+        return "\n\n".join(f"-- {result}\n{statement}" for result, statement in query.items())
+    # The repr of a callable object could contain its arguments.
+    return f"Python function {getattr(query, '__qualname__', type(query).__name__)}"
 
 
 class Runner(BaseRunner[PipelineStatus]):
@@ -41,15 +52,36 @@ class Runner(BaseRunner[PipelineStatus]):
         """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
         if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
-        super().__init__(spec.name, client, until, PipelineStatus())
+        super().__init__(spec.name, client, until, PipelineStatus(), spec.start)
         self.spec, self.query, self.now = spec, query, now
         # The start, if it was fixed before all inputs existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.
         self.targets: dict[Key, int] | None = None
+        # The output topics, including those that only the results of a function name.
+        self.outputs = spec.named_outputs()
         self._awaits_inputs = until is None
         advice = f"reset(start=strandline.committed({spec.name!r})) continues after the rows that were read"
         self.ownership = Ownership(self, FORMAT, f", so the next run would begin again: {advice}, without open windows")
+
+    def describe(self) -> Description:
+        """Return the inputs, outputs and query. Lookup tables are read in full for each call, so they have no lag."""
+        spec = self.spec
+        partitions: dict[str, list[int]] = {table.topic: [] for table in spec.tables.values()}
+        whole_topics = set()
+        for rows in spec.rows.values():
+            if (chosen := rows.options.get("partitions")) is None:
+                whole_topics.add(rows.topic)
+            else:
+                numbers = convert.numbers("partitions", chosen)
+                partitions[rows.topic] = sorted({*partitions.get(rows.topic, ()), *numbers})
+        return Description(
+            inputs=sorted({*whole_topics, *partitions}),
+            outputs=self.outputs,
+            query=_text_of(spec.query),
+            partitions={topic: numbers for topic, numbers in partitions.items() if topic not in whole_topics},
+            rejected=spec.rejected_topic if spec.may_reject or self.status.rejected else None,
+        )
 
     def begin(self, writer: StepWriter) -> Steps:
         """Load the state with a new producer, and commit the start of its steps."""
@@ -85,7 +117,7 @@ class Runner(BaseRunner[PipelineStatus]):
             positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
             start = "earliest" if lanes else self.spec.start
             scan = self.client.topic(rows.topic).scan(start, partitions=rows.options.get("partitions"))
-            lag += lag_of(scan.ranges, positions)
+            lag += unread_records(scan, positions)
         closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
         return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)
 

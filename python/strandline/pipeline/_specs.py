@@ -255,6 +255,11 @@ class Spec:
             return of_all([self.query] if isinstance(self.query, str) else self.query.values())
         return None
 
+    @property
+    def may_reject(self) -> bool:
+        """Whether rows can be rejected as late or malformed."""
+        return self.window is not None or any(rows.options["errors"] == "column" for rows in self.rows.values())
+
     def topic_of_state(self, name: str) -> str:
         """Return the compacted topic with the rows of a `state` input."""
         return f"{self.state_topic}-{name}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import re
 import warnings
 from typing import TYPE_CHECKING, Any
@@ -65,7 +66,7 @@ class Steps:
         """Check that the saved state can be continued and that the topics are fit, and commit the start."""
         self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
-        if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets():
+        if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets() and runner.group.is_own():
             sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
             warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
         saved = saved or {}
@@ -137,23 +138,28 @@ class Steps:
                 self._open_output(topic, mark)
             elif topic not in named:
                 self.writer.retire(topic)
-        if spec.window is not None or any(it.options["errors"] == "column" for it in spec.rows.values()):
+        if spec.may_reject:
             topics.try_rejected(self.writer)
 
     def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
         if topic not in self.marks:
             self.marks[topic] = topics.open_output(self.writer, topic, saved)
+            self.runner.outputs = list(self.marks)
         return self.marks[topic]
 
     def run(self, arrivals: Arrivals) -> None:
         """Take steps until the run is stopped, or has reached its end."""
         # An idle time is measured to a tenth of its length.
-        look = LOOK if self.idleness is None else min(LOOK, max(POLL, self.idleness.patience / 10))
+        longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
         while (seconds := self.take()) is not None:
             self.runner.pause(seconds)
             if self.has_caught_up and not seconds:
-                arrivals.wait(self._seen_ends(), look)
+                # The wall clock may close open windows, which no record announces.
+                is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
+                arrivals.wait(self._seen_ends(), min(longest_wait, LOOK if is_timed else arrivals.look))
             self.writer.heartbeat()
+            if self.runner.publisher.is_superseded:
+                self.runner.ownership.check()
 
     def _seen_ends(self) -> dict[tuple[str, int], int]:
         """Return the ends that the last step has seen in the inputs of rows and in their watermarks."""
@@ -180,6 +186,8 @@ class Steps:
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait(ends))
+        if not was_recovering:
+            runner.note_success()
         if ranges or has_moved:
             self.pace.note_step(began, runner.now())
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:

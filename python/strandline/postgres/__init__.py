@@ -22,6 +22,7 @@ from strandline.postgres._specs import CaptureSpec, SinkSpec
 from strandline.scan._formats import canonical
 
 if TYPE_CHECKING:
+    from strandline._jobs.registry import ListedJob
     from strandline._strandline import Client, Cluster
     from strandline.postgres._capture import CaptureRunner
     from strandline.postgres._sink import SinkRunner
@@ -43,24 +44,27 @@ def _listed(names: str | Sequence[str]) -> list[str]:
 
 
 class Capture(BaseJob[PipelineStatus]):
-    """The rows and changes of PostgreSQL tables, written to topics exactly once as Debezium's events.
+    """A change data capture (CDC) job that streams PostgreSQL tables to topics as Debezium events, exactly once.
 
-    It is created by `Cluster.capture` and `Client.capture`, which take the arguments after `client`. Its slot keeps WAL
-    on the server's disk while it does not run, so retire it with `reset`.
+    Create one with `Cluster.capture` or `Client.capture`. Its replication slot retains WAL while the job is not
+    running, so call `delete` to retire it.
 
     Parameters
     ----------
     client : Cluster or Client
+        The cluster to write to.
     name : str
-        The name of its slot, its publication and its transactional id, of `a-z`, `0-9` and `_`. Its topics are
-        `NAME.SCHEMA.TABLE`, and its state is in the topic `NAME-state`.
+        The job name (`a-z`, `0-9` and `_`), also used for its replication slot, publication and
+        transactional id. The output topics are `NAME.SCHEMA.TABLE`.
     url : str
-        The database, as libpq takes it. The role has REPLICATION, owns the tables, and may create in the database.
+        A libpq connection string, such as "postgresql://app@db/shop". The role needs REPLICATION,
+        ownership of the tables, and CREATE on the database.
     tables : list of str, or dict of str to list of str
-        Each is `table` or `schema.table`, with a primary key and `REPLICA IDENTITY FULL`. A dict chooses columns.
+        The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
+        Use a dict to select columns.
     publication : str, optional
-        A publication that exists, and has all changes of the tables. The capture never alters or drops it, and its
-        role needs only REPLICATION and SELECT. By default the capture creates the publication `NAME`.
+        An existing publication with all changes to the tables. The capture never alters or drops it, and
+        the role then needs only REPLICATION and SELECT. By default, the capture creates its own.
     """
 
     _kind = "capture"
@@ -77,7 +81,7 @@ class Capture(BaseJob[PipelineStatus]):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The job's name."""
         return self._spec.name
 
     @property
@@ -92,10 +96,17 @@ class Capture(BaseJob[PipelineStatus]):
     def _writes(self, topic: str) -> bool:
         return topic.startswith(f"{self.name}.")
 
-    def reset(self) -> None:
-        """Stop it wherever it runs, drop its slot and the publication that it has created, and forget its state.
+    def _delete_from_database(self, listed: ListedJob | None) -> None:
+        from strandline.postgres._cleanup import drop_capture
 
-        Its topics stay. The next run reads the tables again, and writes what differs from the topics.
+        if listed is not None and listed["uses_database"]:
+            drop_capture(self._client, listed, self._spec.url)
+
+    def reset(self) -> None:
+        """Stop the capture wherever it runs, drop its slot and its own publication, and discard its checkpoint.
+
+        The topics remain. The next run takes a new snapshot and writes only the differences, including deletions, so
+        there is no `start` or `clear` option.
         """
         self._stop_earlier()
         self._new_runner(None).reset()
@@ -194,6 +205,12 @@ class Sink(BaseJob[PipelineStatus]):
         from strandline.postgres._sink import SinkRunner
 
         return SinkRunner(self._spec, self._client, until)
+
+    def _delete_from_database(self, listed: ListedJob | None) -> None:
+        from strandline.postgres._cleanup import forget_sink
+
+        if listed is None or listed["uses_database"]:
+            forget_sink(self.name, listed, self._spec.url, self._spec.table)
 
     def _reads(self) -> set[str]:
         return {self._spec.topic}

@@ -2,29 +2,38 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
+import threading
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+import psycopg
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._jobs.catch_up import POLL
+from strandline._jobs.health import RETRY
 from strandline._jobs.log import Ownership, longest_transaction
 from strandline._jobs.topics import exists
-from strandline._sql.capture_state import FORMAT, CaptureState
+from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
-from strandline.postgres._database import MEASURE, DatabaseRunner, end_other_backends, one, quoted
+from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted
 from strandline.postgres._session import Session
 from strandline.postgres._steps import Steps
 
 if TYPE_CHECKING:
-    import threading
+    from collections.abc import Callable
 
     from strandline._base.clients import Connected
+    from strandline._jobs.description import Description
     from strandline._jobs.status import PipelineStatus
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
 
+# The time between measurements of the slot, in seconds. A measurement expires after three intervals.
+MEASURE = 1.0
 # A step is too small for the producer to let its batches grow. It splits a batch that a broker finds too large.
 _BATCH_BYTES = 256 << 10
 _BLOCKER = """
@@ -43,11 +52,81 @@ class CaptureRunner(DatabaseRunner):
         super().__init__(spec.name, spec.url, client, until)
         self.spec = spec
         self.ownership = Ownership(self, FORMAT, ": after reset() it reads its tables again")
+        # Held while the status is changed, which the thread of `watch` does too.
+        self.reporting = threading.RLock()
         self.report(wal_bytes=0)
         # The LSN at which a run with `until` ends, and the last one that was saved.
         self.goal: int | None = None
         self.saved: int | None = None
         self._has_slot = False
+        self._measured_at = -math.inf
+        # The tables in the last checkpoint, and the LSN up to which all their topics are complete.
+        self.titles: list[str] = []
+        self.complete_lsn = 0
+        # The LSNs that callers of `catch_up` are waiting for.
+        self.awaited: list[int] = []
+
+    def describe(self) -> Description:
+        """Return the tables and their topics."""
+        tables = [self.table_label(table) for table in self.spec.tables]
+        topics = [topic_of(self.name, title) for title in self.titles]
+        return self.description(tables, topics, slot=self.name, publication=self.spec.publication_name)
+
+    def writes(self, name: str) -> bool:
+        """Return whether a topic or table name belongs to this capture."""
+        return name.startswith(f"{self.name}.")
+
+    def report(self, **counts: Any) -> None:
+        """Replace some counts of the status."""
+        with self.reporting:
+            super().report(**counts)
+
+    def own_gauges(self) -> dict[str, int]:
+        """Return the last measurement of the slot, unless it has expired."""
+        if monotonic() - self._measured_at > 3 * MEASURE:
+            return {}
+        return {"lag": self.status.lag, "wal_bytes": self.status.wal_bytes or 0}
+
+    def gauges(self) -> dict[str, int]:
+        """Return the measurements. The slot of a failed capture keeps growing, so it is measured on demand."""
+        if self.final_state is not None:
+            with suppress(psycopg.Error, PipelineError), self.connect() as db:
+                self.measure(db)
+        return self.own_gauges()
+
+    def await_inputs(self, pause: Callable[[float], object]) -> None:
+        """Wait until the topics contain every transaction that the database has committed."""
+        goal = None
+        while goal is None:
+            with self.explained():
+                try:
+                    with self.connect() as db:
+                        goal = source.flushed_end(db)
+                except psycopg.OperationalError:
+                    pause(RETRY)
+        self.awaited.append(goal)
+        try:
+            while self.complete_lsn < goal:
+                pause(POLL)
+        finally:
+            self.awaited.remove(goal)
+
+    def run_attempts(self) -> None:
+        """Run the capture, while a second thread measures the slot even if a step is stuck."""
+        done = threading.Event()
+        watcher = threading.Thread(target=self._keep_watching, args=[done], name="strandline-lag", daemon=True)
+        watcher.start()
+        try:
+            super().run_attempts()
+        finally:
+            done.set()
+            watcher.join(MEASURE)
+
+    def _keep_watching(self, done: threading.Event) -> None:
+        while not done.wait(MEASURE):
+            # The job's own thread reports an outage.
+            with suppress(psycopg.Error, PipelineError):
+                self.watch(done)
 
     def lost(self, problem: str) -> JobError:
         """Return the error for changes that the capture cannot get any more."""
@@ -76,6 +155,7 @@ class CaptureRunner(DatabaseRunner):
             with self.reporting:
                 position = self.saved or slot.confirmed or slot.current
                 self.report(lag=max(0, (self.goal or slot.current) - position), wal_bytes=slot.held)
+                self._measured_at = monotonic()
         return slot
 
     def watch(self, done: threading.Event) -> None:
@@ -114,7 +194,7 @@ class CaptureRunner(DatabaseRunner):
                     raise catalog.refusal(self.spec, f"table {table.given} {table.unreadable}")
             if self.spec.publication is not None:
                 source.check_published(db, self.spec, tables)
-            if not exists(self.client, self.job.state_topic):
+            if not state:
                 self._check_unused(db)
         # A pooler may refuse only this kind of connection.
         with self.connect(replication="database"):

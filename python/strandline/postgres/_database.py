@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import threading
-from abc import abstractmethod
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from strandline._jobs.description import Description
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
-from strandline.errors import KafkaError, PipelineError
+from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
+    from strandline._jobs.identity import JobId
 
 Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 
@@ -36,8 +36,6 @@ _SETTINGS = {
 }
 # The timeouts that later versions have too, with the first of those versions.
 _LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000}
-# The time between measurements of the lag, in seconds.
-MEASURE = 1.0
 # The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
 # a slot that another backend holds, and a standby that has not been promoted yet.
 _PASSING = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
@@ -80,48 +78,56 @@ def end_other_backends(db: Connection, pid: int | None = None) -> None:
     db.execute(query, [pid])
 
 
+def _parsed(url: str) -> dict[str, Any] | None:
+    """Return the parts of a URL, or `None` if it is malformed. libpq's own message may quote the password."""
+    with suppress(psycopg.Error):
+        given = conninfo_to_dict(url)
+        hosts, ports = (str(given.get(part, "")) for part in ("host", "port"))
+        if "@" not in hosts[1:] and not ports.strip("0123456789,"):
+            return given
+    return None
+
+
+def connection_options(job: JobId, url: str) -> dict[str, Any]:
+    """Return the keywords for `psycopg.connect`. Statements use the placeholders `$1`, `$2` and so on."""
+    if (given := _parsed(url)) is None:
+        advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
+        raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
+    return {
+        **{name: value for name, value in _NETWORK.items() if name not in given},
+        "application_name": f"strandline {job.kind} {job.name}"[:63],
+        "client_encoding": "UTF8",
+        "autocommit": True,
+        "prepare_threshold": None,
+        "cursor_factory": psycopg.RawCursor,
+    }
+
+
 class DatabaseRunner(BaseRunner[PipelineStatus]):
     """A run of a job that uses a database."""
 
-    def __init__(self, name: str, url: str, client: Connected, until: str | None) -> None:
+    def __init__(self, name: str, url: str, client: Connected, until: str | None, start: object = None) -> None:
         """Create it; sends no request yet."""
-        super().__init__(name, client, until, PipelineStatus())
+        super().__init__(name, client, until, PipelineStatus(), start)
         self._url = url
+        self._url_parts = _parsed(url) or {}
         self._connections: list[Connection] = []
-        # Held while the status is changed, which the thread of `watch` does too.
-        self.reporting = threading.RLock()
 
-    def report(self, **counts: Any) -> None:
-        """Replace some counts of the status."""
-        with self.reporting:
-            super().report(**counts)
+    def table_label(self, table: str) -> str:
+        """Return the name under which a table appears among the job's inputs or outputs."""
+        return f"postgres:{self._url_parts.get('dbname', '')}/{table}"
 
-    @abstractmethod
-    def watch(self, done: threading.Event) -> None:
-        """Measure the lag in a thread of its own until `done`, so that it is right also while a step is stuck."""
-
-    def _keep_watching(self, done: threading.Event) -> None:
-        while not done.wait(MEASURE):
-            # The job's own thread reports an outage.
-            with suppress(psycopg.Error, KafkaError, PipelineError):
-                self.watch(done)
-
-    def _options(self) -> dict[str, Any]:
-        """Return the options beside the URL. libpq's messages about a malformed URL may quote the password."""
-        with suppress(psycopg.Error):
-            given = conninfo_to_dict(self._url)
-            hosts, ports = (str(given.get(part, "")) for part in ("host", "port"))
-            if "@" not in hosts[1:] and not ports.strip("0123456789,"):
-                own = {"application_name": f"strandline {self.kind} {self.name}"[:63], "client_encoding": "UTF8"}
-                return {name: value for name, value in _NETWORK.items() if name not in given} | own
-        advice = "it must be like postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
-        raise PipelineError(f"the URL of {self.title} is malformed: {advice}")
+    def description(self, inputs: list[str], outputs: list[str], **details: str) -> Description:
+        """Return a description that names the database and hides its password."""
+        if "dbname" in self._url_parts:
+            details["database"] = self._url_parts["dbname"]
+        secrets = [value for part, value in self._url_parts.items() if "password" in part]
+        return Description(inputs, outputs, details=details, secrets=secrets)
 
     @contextmanager
     def connect(self, **options: Any) -> Iterator[Connection]:
         """Open a connection, whose statements have the placeholders `$1`, `$2` and so on."""
-        options |= {"autocommit": True, "prepare_threshold": None, "cursor_factory": psycopg.RawCursor}
-        with closing(psycopg.connect(self._url, **self._options(), **options)) as db:
+        with closing(psycopg.connect(self._url, **connection_options(self.job, self._url), **options)) as db:
             self._connections.append(db)
             try:
                 timeouts = {name: "0" for name, first in _LATER_TIMEOUTS.items() if db.info.server_version >= first}
@@ -150,14 +156,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         except psycopg.Error as error:
             raise PipelineError(f"{self.title} cannot use its database: {reason(error)}") from error
 
-    def run(self) -> PipelineStatus:
-        """Run until it is stopped, or has caught up."""
-        done = threading.Event()
-        watcher = threading.Thread(target=self._keep_watching, args=[done], name="strandline-lag", daemon=True)
-        watcher.start()
-        try:
-            with self.explained():
-                return super().run()
-        finally:
-            done.set()
-            watcher.join(MEASURE)
+    def run_attempts(self) -> None:
+        """Run the job, and raise database errors as job errors."""
+        with self.explained():
+            super().run_attempts()

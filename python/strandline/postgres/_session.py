@@ -62,6 +62,7 @@ class Session:
         self._follow_move()
         self._check_slot()
         self._compare()
+        runner.publisher.note_change()
         runner.note_begun()
         if runner.until is not None and runner.goal is None:
             runner.goal = source.flushed_end(self.db)
@@ -262,6 +263,8 @@ class Session:
             decoder = Decoder(steps, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
             while not self._has_ended():
                 self._step(decoder)
+                if not self.reads:
+                    runner.note_success()
                 if monotonic() >= self._compared_at + CHORES and self._compare():
                     return
                 if self.reads:
@@ -272,7 +275,7 @@ class Session:
     def _step(self, decoder: Decoder) -> None:
         """Decode whole transactions until it is time for a commit or for the reads, and commit what needs it."""
         steps, runner = self.steps, self.runner
-        awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal]
+        awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
         marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
         due_at = (monotonic() if self._has_work else steps.saved_at) + STEP
         while True:

@@ -23,20 +23,19 @@ from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import Lineage, failovers_in, lineage_of, lineage_of_topic, topic_id
 from strandline._jobs.pace import StepPace
-from strandline._jobs.topics import OF_RECORDS, configs_of, exists, lag_of
+from strandline._jobs.topics import OF_RECORDS, configs_of, exists, unread_records
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _target as targets
 from strandline.postgres._cautions import cautions, check_permissions
 from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted, reason, table_name
 from strandline.postgres._rows import Reader, chosen_fields, with_formats
 from strandline.postgres._upstream import upstream_of
-from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
-    import threading
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
+    from strandline._jobs.description import Description
     from strandline._jobs.status import PipelineStatus
     from strandline._jobs.topics import Ranges
     from strandline.postgres._database import Connection
@@ -80,7 +79,7 @@ class SinkRunner(DatabaseRunner):
 
     def __init__(self, spec: SinkSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
-        super().__init__(spec.name, spec.url, client, until)
+        super().__init__(spec.name, spec.url, client, until, spec.start)
         self.spec, self.topic, self._start = spec, client.topic(spec.topic), spec.start
         # The state, as the database has it.
         self._offsets: dict[int, int] = {}
@@ -93,6 +92,10 @@ class SinkRunner(DatabaseRunner):
         self._pending: tuple[dict[int, int], dict[str, int]] | None = None
         # The backend of the last attempt, which keeps its locks if only this side has lost the connection.
         self._backend: int | None = None
+
+    def describe(self) -> Description:
+        """Return the topic and the table."""
+        return self.description([self.spec.topic], [self.table_label(self.spec.table)], table=self.spec.table)
 
     def prepare(self) -> None:
         """Check the table, and wait for the topic."""
@@ -207,20 +210,13 @@ class SinkRunner(DatabaseRunner):
             scan = self.topic.scan("earliest" if row else self._start, columns=["offset"])
             lineage = lineage_of(self.client, scan)
             positions = {int(at): lineage.rewound(saved_id, int(at), offset) for at, offset in offsets.items()}
-            self.report(lag=lag_of(scan.ranges, positions if lineage.continues(saved_id) else {}))
+            self.report(lag=unread_records(scan, positions if lineage.continues(saved_id) else {}))
             if topic == self.spec.topic and not lineage.continues(saved_id):
                 self.report(waits_for=lineage.remedy(topic))
         return self.status
 
-    def watch(self, done: threading.Event) -> None:
-        """Measure the lag once."""
-        if self._offsets:
-            ranges = self.topic.scan(columns=["offset"]).ranges
-            self._report_lag(self._goal or {partition: end for partition, (_, end) in ranges.items()})
-
     def _report_lag(self, ends: dict[int, int]) -> None:
-        with self.reporting:
-            self.report(lag=sum(max(0, end - self._offsets.get(partition, 0)) for partition, end in ends.items()))
+        self.report(lag=sum(max(0, end - self._offsets.get(partition, 0)) for partition, end in ends.items()))
 
     def _count_committed(self) -> None:
         """Add the counts of the last step to the status, if its commit has taken place."""
@@ -237,8 +233,8 @@ class SinkRunner(DatabaseRunner):
             self._ends()
             for sentence in cautions(db, self.spec, target):
                 self.log_once(sentence, sentence)
-            self.note_begun()
             self._show_offsets()
+            self.note_begun()
             # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
             milestone: tuple[float, dict[int, int]] | None = None
             checked_at = monotonic()
@@ -267,6 +263,7 @@ class SinkRunner(DatabaseRunner):
                     if one(db, f"SELECT run FROM {state} WHERE name = $1", self.name) != self._run:
                         raise self.replaced()
                     checked_at = monotonic()
+                self.note_success()
                 has_caught_up = all(self._offsets.get(partition, 0) >= end for partition, end in ends.items())
                 if not has_caught_up or self.until is not None:
                     self.pause(0)
@@ -435,14 +432,7 @@ class SinkRunner(DatabaseRunner):
         self.log_once("rejected", f"has put a record into {table}: {rejected[0][2]}")
 
     def _show_offsets(self) -> None:
-        """Commit the offsets of the group, which only show the lag."""
-        offsets = {TopicPartition(self.spec.topic, partition): at for partition, at in self._offsets.items()}
-        try:
-            self.client.admin().alter_offsets(self.name, offsets)
-        except errors.ClosedError:
-            raise
-        except errors.KafkaError as error:
-            self.log_once("group", f"cannot show its lag in group {self.name}: {error}")
+        self.note_external_commit({(self.spec.topic, partition): at for partition, at in self._offsets.items()})
 
     def reset(self) -> None:
         """Delete the state, which stops the run that owns it."""
@@ -454,3 +444,4 @@ class SinkRunner(DatabaseRunner):
             if one(db, "SELECT to_regclass($1) IS NOT NULL", state):
                 end_other_backends(db)
                 db.execute(f"DELETE FROM {state} WHERE name = $1", [self.name])
+        self.note_reset()

@@ -69,6 +69,11 @@ class Steps:
         self.log.commit(state)
         runner.saved = self.lsn
         runner.count(written=self._count)
+        runner.titles = list(self.tables)
+        if self.tables and not any(table["reading"] for table in self.tables.values()):
+            runner.complete_lsn = self.lsn
+        if self._count:
+            runner.note_success()
         self.saved_at = monotonic()
         self.began_at = None
         self._count = 0

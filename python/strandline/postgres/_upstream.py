@@ -8,7 +8,8 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.identity import state_topic_of
-from strandline._jobs.log import SETTLING, last_record
+from strandline._jobs.log import last_record
+from strandline._jobs.topics import SETTLING
 from strandline._sql.capture_state import FORMAT, columns_of, topic_of
 
 if TYPE_CHECKING:

@@ -44,9 +44,9 @@ class Pace:
         """Return the pause before the next step."""
         return max(self._steps.rest(now), self._next_step - now)
 
-    def longest_wait(self, now: float) -> float:
+    def longest_wait(self, now: float, look: float = LOOK) -> float:
         """Return how long to wait for records."""
-        return min(LOOK, max(_LEAST_WAIT, self._next_whole - now))
+        return min(look, max(_LEAST_WAIT, self._next_whole - now))
 
     def is_whole_due(self, now: float) -> bool:
         """Return whether the whole query must run, even without new records."""

@@ -13,16 +13,18 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.description import Description
 from strandline._jobs.display import SHOWN_ROWS
 from strandline._jobs.log import Ownership, longest_transaction
 from strandline._jobs.origins import lineage_of_topic, topic_id
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import JobStatus
-from strandline._sql import view_tables as stored
+from strandline._sql import names, view_tables as stored
 from strandline._sql.tables import NotReady
-from strandline.scan import _latest as latest
+from strandline.scan import Scan, _latest as latest
 from strandline.view import _results as results
 from strandline.view._live_query import LacksRecords, LiveQuery
+from strandline.view._ownership import may_overwrite
 from strandline.view._pace import Pace
 
 if TYPE_CHECKING:
@@ -50,17 +52,31 @@ class ViewRunner(BaseRunner[JobStatus]):
 
     def __init__(self, spec: ViewSpec, client: Connected, until: str | None) -> None:
         """Create it; sends no request yet."""
-        super().__init__(spec.name, client, until, JobStatus())
+        super().__init__(spec.name, client, until, JobStatus(), spec.query.start)
         self.spec = spec
         self.ownership = Ownership(self, stored.FORMAT, ": the next run writes it again")
         self._query: LiveQuery | None = None
+        # The input topics, and the partitions of those that a scan restricts; `None` until they are needed or resolved.
+        self._inputs: list[str] | None = None
+        self._partitions: dict[str, list[int]] = {}
+
+    def describe(self) -> Description:
+        """Return the inputs, the output and the query."""
+        query = self.spec.query
+        if self._inputs is None:
+            self._inputs = sorted(names.possible_topics(query.text, query.tables))
+        return Description(self._inputs, [self.name], query.text, self._partitions)
+
+    def _note_inputs(self, query: LiveQuery) -> None:
+        """Record the resolved inputs. Topics in other clusters do not count toward the published lag."""
+        sources = [source.source for source in query.inputs.values()]
+        sources = [source for source in sources if source.topic.name in query.known_topics]
+        self._partitions = {source.topic.name: source.partitions for source in sources if source.partitions}
+        self._inputs = sorted({source.topic.name for source in sources})
 
     def prepare(self) -> None:
         """Refuse the name of another job, or of a topic whose records the view would delete."""
-        if stored.FORMAT.last(self.job, self.client) is not None or not topics.exists(self.client, self.name):
-            return
-        # The offsets of its group show that a job of this name has run, although its state was deleted.
-        if self.client.topic(self.name).scan().limit(1).count() and not self.client.admin().list_offsets(self.name):
+        if stored.FORMAT.last(self.job, self.client) is None and not may_overwrite(self.client, self.name, _CONFIGS):
             problem = f"topic {self.name} has records that no view has written, and {self.title} would delete them"
             raise errors.JobError(f"{problem}: give the view another name, or delete the topic")
 
@@ -98,6 +114,7 @@ class ViewRunner(BaseRunner[JobStatus]):
         self.ownership.check()
         with self._explained(), closing(self._resolved_query()) as query:
             self._query = query
+            self._note_inputs(query)
             inputs = [it.source.topic.name for it in query.inputs.values()]
             if self.name in inputs:
                 raise ValueError(f"its query reads topic {self.name}, which has its result: give the view another name")
@@ -124,8 +141,7 @@ def _lag(query: LiveQuery, state: ViewState) -> int:
     lag = 0
     for topic, log in logs.items():
         saved = state.get("offsets", {}).get(topic, {})
-        ranges = {partition: (first, end) for partition, first, end in log.ranges}
-        lag += topics.lag_of(ranges, {int(partition): offset for partition, offset in saved.items()})
+        lag += topics.unread_records(Scan(log), {int(partition): offset for partition, offset in saved.items()})
     return lag
 
 
@@ -187,6 +203,7 @@ class Steps:
         while True:
             try:
                 self.take()
+                runner.note_success()
             except LacksRecords as missing:
                 self._lacks_records = True
                 self._show_wait(str(missing))
@@ -202,7 +219,7 @@ class Steps:
             if seconds := self._pace.rest(monotonic()):
                 runner.pause(seconds)
             else:
-                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic()))
+                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
             self._do_chores()
 
     def settle(self) -> None:
@@ -210,8 +227,7 @@ class Steps:
         self._log.settle_all()
 
     def _show_wait(self, reason: str) -> None:
-        self._runner.log_once(reason, f"waits for {reason}")
-        self._runner.report(waits_for=reason)
+        self._runner.show_wait(reason)
         self._is_first = True
 
     def _do_chores(self) -> None:
@@ -233,7 +249,6 @@ class Steps:
         began = monotonic()
         has_news = self._query.poll()
         if has_news:
-            self._runner.report(lag=_lag(self._query, self._state))
             self._check_topic()
         is_whole = self._is_first or self._pace.is_whole_due(began)
         if has_news or (is_whole and not self._lacks_records):

@@ -36,6 +36,8 @@ class Source(ABC):
         """Create it. A keyed input has the last record of each key, and any other input has all records."""
         self.topic = topic
         self.is_keyed = is_keyed
+        # The partitions to read; `None` means all.
+        self.partitions: list[int] | None = None
         # Whether no record has a value yet, so that the columns are not known.
         self.lacks_values = False
 
@@ -82,7 +84,7 @@ class TopicSource(Source):
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
         self._options = {"key_format": "auto", "value_format": "auto", **options}
-        self._partitions = self._options.pop("partitions", None)
+        self.partitions = self._options.pop("partitions", None)
         # A start that is no time, as offsets, because "latest" would move with each step; and the id of their topic.
         self._first_offsets: tuple[str, dict[int, int]] | None = None
         self.shape: NativeScan
@@ -91,14 +93,14 @@ class TopicSource(Source):
 
     def log(self) -> NativeScan:
         """Return the committed records that exist now."""
-        return self.topic.scan(partitions=self._partitions, columns=["offset"])._native
+        return self.topic.scan(partitions=self.partitions, columns=["offset"])._native
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
         """Return the records from the input's start on. A duration counts back from the time of this call."""
         if self._start is None:
             return log, None
         if self._first_offsets is None:
-            scan = self.topic.scan(self._start, partitions=self._partitions, columns=["offset"])
+            scan = self.topic.scan(self._start, partitions=self.partitions, columns=["offset"])
             if (since := scan._native.state()["times"][0]) is not None:
                 return log.since(since), since
             self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan.ranges.items()}

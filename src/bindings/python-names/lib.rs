@@ -56,14 +56,15 @@ names! {
         watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
-    errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, KafkaError, NoOffsetForPartitionError,
-        SchemaRegistryError, TlsError, _BY_CODE;
+    errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, JobError, KafkaError,
+        NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;
     group = "strandline.group": Group;
     hits = "strandline.hits": _find;
     html = "strandline._base.html": console, message;
+    job_admin = "strandline._job_admin": delete_from_command, delete_job, jobs;
     latest = "strandline.scan._latest": latest;
     loops = "strandline.queue._loops": Loop, advise, warn;
     metrics = "strandline.metrics": Metrics;

@@ -120,7 +120,8 @@ fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Results, String> 
 #[pyfunction]
 pub fn main(py: Python<'_>, argv: Vec<OsString>) -> i32 {
     py.detach(|| {
-        let code = strandline_cli::run_with(argv, Some(sql));
+        let python = strandline_cli::PythonCommands { sql, delete_job: crate::clients::jobs::delete_with_database };
+        let code = strandline_cli::run_with(argv, Some(python));
         // Rust's exit handler does not run inside an interpreter, so output that is still buffered would be lost. A
         // closed pipe is the reader's choice.
         let _ = std::io::stdout().flush();

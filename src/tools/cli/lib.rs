@@ -1,5 +1,5 @@
 //! The command line: `strandline serve | init | format | console | cluster | topics | groups | transactions | users | acls |
-//! quotas | tokens | produce | load | consume | scan | sql | find | mirror | snapshot | restore | verify | doctor | dump-log`.
+//! quotas | tokens | produce | load | consume | scan | sql | find | jobs | mirror | snapshot | restore | verify | doctor | dump-log`.
 //!
 //! Each command has one file. [`run`] is the whole program: the binary calls it, and so does the Python package's
 //! `strandline` script. Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for a
@@ -21,6 +21,7 @@ mod format;
 mod groups;
 mod health;
 mod init;
+mod jobs;
 mod load;
 mod mirror;
 mod os;
@@ -56,6 +57,7 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
+pub use jobs::DeleteWithDatabase;
 pub use sql::{Engine, Query, Results, Rows};
 
 #[derive(Debug, Parser)]
@@ -82,6 +84,8 @@ enum Command {
     Demo(InPython),
     /// Run the jobs defined in a Python file as a service (requires the Python package)
     Run(InPython),
+    /// List, describe and delete pipelines, views, exports, captures and sinks
+    Jobs(jobs::Jobs),
     /// Serve a web console for any Kafka cluster
     Console(console::Console),
     /// Check cluster health, balance or drain brokers, and manage the metadata quorum
@@ -152,10 +156,19 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
     run_with(args, None)
 }
 
-/// Like [`run`], with the engine for `strandline sql`.
-pub fn run_with(args: impl IntoIterator<Item = OsString>, engine: Option<Engine>) -> i32 {
+/// The parts of commands that the Python package implements.
+#[derive(Debug, Clone, Copy)]
+pub struct PythonCommands {
+    /// Runs `strandline sql`.
+    pub sql: Engine,
+    /// Runs `strandline jobs delete --url`.
+    pub delete_job: DeleteWithDatabase,
+}
+
+/// Like [`run`], with the commands that require Python.
+pub fn run_with(args: impl IntoIterator<Item = OsString>, python: Option<PythonCommands>) -> i32 {
     let args = args.into_iter().collect();
-    os::with_large_stack(|| parse_and_run(args, engine))
+    os::with_large_stack(|| parse_and_run(args, python))
 }
 
 /// Parses the path of a data dir or a snapshot, which must be no URL.
@@ -168,7 +181,7 @@ fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| strandline_config::rules::check_data_dir("it", &path).map(|()| path))
 }
 
-fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
+fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     let cli = match aliases::parse(args) {
         Ok(cli) => cli,
         Err(error) => {
@@ -197,7 +210,8 @@ fn parse_and_run(args: Vec<OsString>, engine: Option<Engine>) -> i32 {
         Command::Consume(consume) => consume.run(),
         Command::Scan(scan) => scan.run(),
         Command::Mirror(mirror) => mirror.run(),
-        Command::Sql(sql) => sql.run(engine),
+        Command::Sql(sql) => sql.run(python.map(|python| python.sql)),
+        Command::Jobs(jobs) => jobs.run(python.map(|python| python.delete_job)),
         Command::Find(find) => find.run(),
         Command::Snapshot(snapshot) => snapshot.run(),
         Command::Restore(restore) => restore.run(),

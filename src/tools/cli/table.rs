@@ -85,7 +85,7 @@ impl Table {
 }
 
 /// Returns the text of a value in a table's cell.
-fn shown(value: &Value) -> String {
+pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._jobs import service
+from strandline._jobs import monitoring
 from strandline._jobs.run import Run
 from strandline.postgres import _capture as capture, _events as events, _replication as replication, _session as session
 from strandline.postgres._steps import Steps
@@ -131,7 +131,7 @@ def test_the_slot_advances_while_only_other_tables_are_written(small: Case, monk
         [(end,)] = small.db("SELECT pg_current_wal_lsn()")
         until("the slot has advanced", lambda: small.slot(f"confirmed_flush_lsn >= '{end}'"))
         until("it has measured the slot", lambda: live.status().wal_bytes)
-        assert f'strandline_pipeline_wal_bytes{{pipeline="{small.name}"}} ' in service.metrics({small.name: live})
+        assert f'strandline_pipeline_wal_bytes{{pipeline="{small.name}"}} ' in monitoring.metrics({small.name: live})
         assert "bytes of WAL" in repr(live)
         small.db("ALTER TABLE t ADD tier text DEFAULT 'a'")
         until("it has read the table again", lambda: live.status().written == 2)

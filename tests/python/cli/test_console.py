@@ -437,7 +437,7 @@ def test_a_person_sees_what_a_version_of_a_subject_has_changed(browser: webdrive
 
 
 def test_a_pipeline_without_new_rows_is_shown_as_running(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline._jobs.log.HEARTBEAT", 0.05)
+    monkeypatch.setattr("strandline._jobs.publisher.HEARTBEAT", 0.05)
     with sl.Cluster(clock="manual") as cluster, cluster.console() as console:
 
         def states() -> dict[str, str | None]:

@@ -24,6 +24,7 @@ INTERNAL_CONSTRUCTORS = {
         "Differences",
         "Group",
         "Hits",
+        "Jobs",
         "Job",
         "Metrics",
         "Queue",

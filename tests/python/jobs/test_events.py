@@ -1,6 +1,7 @@
 """Every kind of job, crossed with every event. `tests/support/jobs.py` has a row for each kind.
 
 Each test delivers the numbers 0 to 9, lets its event happen, and then expects each later number exactly once too.
+Every run is followed by a check of the published status, and every test by the deletion of its job.
 """
 
 import subprocess
@@ -9,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -40,7 +42,32 @@ class Site:
 
     def catch_up(self) -> sl.JobStatus:
         status: sl.JobStatus = self.kind.job(self.cluster).run(until="latest")
+        self.check_status("stopped", lag=0)
         return status
+
+    def check_status(self, state: str, *, lag: int | None = None, error: str | None = None) -> None:
+        """Check what the cluster lists."""
+        if isinstance(self.kind, jobs.Mirror):
+            assert not self.cluster.jobs()
+            return
+        listed = self.listed()
+        assert (listed["kind"], listed["state"]) == (self.kind.job(self.cluster)._kind, state)
+        assert listed["last_success"] is not None
+        assert listed["error"] is None if error is None else error in listed["error"]
+        # Only a running capture can measure its lag.
+        if lag is not None:
+            assert listed["lag"] == (None if isinstance(self.kind, jobs.Capture) else lag)
+
+    def listed(self) -> dict[str, Any]:
+        return jobs.listed(self.cluster)[self.kind.job(self.cluster).name]
+
+    def check_deletion(self) -> None:
+        job = self.kind.job(self.cluster)
+        job.delete(outputs=True)
+        assert job.name not in jobs.listed(self.cluster)
+        assert not [topic for topic in self.cluster.topics() if topic.startswith((job.name, "out"))]
+        assert job.name not in [group.group_id for group in self.cluster.admin().list_groups()]
+        assert not self.kind.database_leftovers()
 
     def delivered(self) -> list[int]:
         return sorted(self.kind.delivered(self.cluster))
@@ -65,6 +92,7 @@ class Site:
         if self.stop is not None:
             with pytest.raises(sl.JobError, match=self.stop):
                 self.catch_up()
+            self.check_status("failed", error=self.stop)
             return
         self.catch_up()
         assert self.delivered() == list(range(end))
@@ -91,6 +119,8 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
         site.feed(0, 10)
         site.catch_up()
         yield site
+        if not isinstance(kind, jobs.Mirror):
+            site.check_deletion()
 
 
 def test_status_without_a_run(site: Site) -> None:
@@ -100,9 +130,14 @@ def test_status_without_a_run(site: Site) -> None:
     # The lag of a capture is in bytes.
     assert lag > 0 if isinstance(site.kind, jobs.Capture) else lag == 3
     assert site.delivered() == list(range(10))
+    site.check_status("stopped", lag=3)
     with job.start() as run:
         assert isinstance(run, sl.Run)
         until("the run has written", lambda: job.status().lag < lag)
+        site.feed(13, 16)
+        run.catch_up(timeout=60)
+        assert site.delivered() == list(range(16))
+        site.check_status("running")
 
 
 def test_kill(site: Site) -> None:
@@ -126,6 +161,7 @@ def test_second_process(site: Site) -> None:
     else:
         with pytest.raises(sl.JobError, match="was started or reset elsewhere"):
             first.wait(60)
+    site.check_status("running")
     second.terminate()
     assert second.wait(60) == 0
     site.check_next_run(20)
@@ -183,6 +219,8 @@ def test_start_before_promote(site: Site) -> None:
     site.cluster.mirror(old).run(until="latest")
     with pytest.raises(sl.errors.PolicyViolationError, match="is a read-only mirror"):
         site.kind.job(site.cluster).start().wait(20)
+    site.check_status("stopped", lag=0)
+    site.cluster = old
 
 
 # These do not stop for a topic of unknown origin.

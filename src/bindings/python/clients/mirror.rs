@@ -84,6 +84,11 @@ impl NativeMirror {
         Ok((counts(run.status()), is_last))
     }
 
+    /// Return when the run last completed a round, in milliseconds since the epoch; 0 if it has not.
+    fn last_round(&self) -> i64 {
+        self.running.lock().as_ref().map_or(0, |(run, _)| run.status().last_round)
+    }
+
     /// End the run, and raise its error.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
         let Some((_, task)) = self.running.lock().take() else { return Ok(()) };

@@ -13,6 +13,7 @@ pub(crate) mod diff;
 pub(crate) mod display;
 pub(crate) mod doctor;
 pub(crate) mod factories;
+pub(crate) mod jobs;
 pub(crate) mod mirror;
 pub(crate) mod new_topics;
 pub(crate) mod topic;

@@ -1,0 +1,50 @@
+"""Waits until a job's output includes everything that its inputs held at one moment."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs import topics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from strandline._base.clients import Connected
+    from strandline._jobs.description import Description
+
+# How often to check for progress, in seconds.
+POLL = 0.01
+
+
+def await_positions(
+    client: Connected,
+    description: Description,
+    positions: Callable[[], Mapping[tuple[str, int], int]],
+    pause: Callable[[float], object],
+) -> None:
+    """Wait until no record lies between a job's positions and the current ends of its inputs."""
+    # The goals include open transactions, because a commit is acknowledged before its markers are written.
+    goals = {name: topics.ends(client.topic(name)) for name in description.inputs if topics.is_topic_name(name)}
+    for name, ends in goals.items():
+        topic = client.topic(name)
+        wanted = {partition: ends[partition] for partition in description.partitions.get(name, ends)}
+        topics.await_markers(topic, wanted, pause)
+        for partition, end in wanted.items():
+            while (position := positions().get((name, partition), 0)) < end:
+                unread = topic.scan(position, end, partitions=[partition], columns=["offset"])
+                if not unread.limit(1).count():
+                    break
+                while positions().get((name, partition), 0) == position:
+                    pause(POLL)
+
+
+def await_visibility(client: Connected, outputs: Iterable[str], pause: Callable[[float], object]) -> None:
+    """Wait until readers see the last commit to these topics, unless another transaction hides it for long."""
+    deadline = monotonic() + topics.SETTLING
+    for name in filter(topics.is_topic_name, outputs):
+        with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
+            topic = client.topic(name)
+            topics.await_markers(topic, topics.ends(topic), pause, deadline)

@@ -1,0 +1,173 @@
+"""Publishes a run's status to `NAME-state`: after each state change, and as a heartbeat.
+
+A separate thread sends the heartbeats, so they continue during a long query or transaction. Publishing is best effort
+and never fails the job.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from typing import TYPE_CHECKING
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs import registry, topics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from strandline._base.clients import Connected
+    from strandline._jobs.identity import JobId
+    from strandline._jobs.registry import Published, Update
+
+LOG = logging.getLogger("strandline")
+# In seconds: the heartbeat interval, the minimum interval between background updates, and the limit for one update.
+HEARTBEAT = 10.0
+_MIN_INTERVAL = 0.5
+_TIMEOUT = 5.0
+# The replication factor of a state topic that is created before the inputs it would copy the factor from.
+_REPLICAS = 3
+
+
+class Publisher:
+    """The published status of one run."""
+
+    def __init__(self, client: Connected, job: JobId, snapshot: Callable[[], Update]) -> None:
+        """Create a publisher that stays silent until `start`. `snapshot` returns the current status."""
+        self._client = client
+        self._job = job
+        self._snapshot = snapshot
+        # Serializes updates, so that the final status is written last.
+        self._lock = threading.Lock()
+        self._changed = threading.Event()
+        self._closed = threading.Event()
+        self._is_started = False
+        self._takes_over = False
+        self._has_checked_topic = False
+        self._has_warned = False
+        self._last_contact = monotonic()
+        # The first and the latest response from an existing state topic.
+        self.first: Published | None = None
+        self.latest: Published | None = None
+
+    def start(self) -> None:
+        """Start the heartbeats."""
+        self._is_started = True
+        threading.Thread(target=self._send_heartbeats, name="strandline-heartbeat", daemon=True).start()
+
+    def close(self, *, may_create: bool) -> None:
+        """Publish the final status. `may_create` allows creating the state topic for it."""
+        self._closed.set()
+        self._changed.set()
+        # A cluster that has stopped responding must not delay a shutdown for long.
+        if self._lock.acquire(timeout=_TIMEOUT):
+            try:
+                self._try_publish(may_create=may_create)
+            finally:
+                self._lock.release()
+
+    def take_over(self) -> None:
+        """Publish that the run owns the job, which silences earlier runs."""
+        with self._lock:
+            self._takes_over = True
+        self.note_change()
+        self.flush()
+
+    def note_change(self) -> None:
+        """Schedule an update."""
+        self._changed.set()
+
+    def flush(self) -> None:
+        """Publish a scheduled update before returning."""
+        with self._lock:
+            if self._is_started and self._changed.is_set() and not self._closed.is_set():
+                self._changed.clear()
+                self._try_publish(may_create=True)
+
+    @property
+    def is_superseded(self) -> bool:
+        """Whether the last update found that another run or a reset has taken over."""
+        return self.latest is not None and self.latest.outcome == "superseded"
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the cluster has been unreachable for so long that it lists the job as lost."""
+        return self._is_started and monotonic() - self._last_contact > 3 * HEARTBEAT
+
+    def _send_heartbeats(self) -> None:
+        while not self._closed.is_set():
+            if not self._changed.wait(HEARTBEAT - _MIN_INTERVAL):
+                self.note_change()
+            self.flush()
+            self._closed.wait(min(_MIN_INTERVAL, HEARTBEAT))
+
+    def _try_publish(self, *, may_create: bool) -> None:
+        try:
+            self._publish(may_create=may_create)
+        except errors.ClosedError:
+            return
+        except errors.KafkaError as error:
+            if error.retriable:
+                if self.is_cut_off:
+                    self._warn(error)
+                self.note_change()
+                return
+            self._warn(error)
+        self._last_contact = monotonic()
+
+    def _publish(self, *, may_create: bool) -> None:
+        update = self._snapshot()
+        if not self._has_checked_topic and not self._prepare_topic(update["report"]["inputs"], may_create=may_create):
+            return
+        update["report"]["heartbeat_ms"] = round(HEARTBEAT * 1000)
+        update["takes_over"] = self._takes_over
+        published = registry.publish(self._client, self._job.name, update, _TIMEOUT)
+        if published.outcome == "missing":
+            if self.first is None:
+                # Not every broker knows a new topic yet.
+                self.note_change()
+            return
+        self._takes_over = False
+        self.first = self.first or published
+        self.latest = published
+        if published.outcome == "foreign":
+            self._warn_of_foreign_topic()
+
+    def _prepare_topic(self, inputs: Sequence[str], *, may_create: bool) -> bool:
+        """Create the state topic if necessary, and return whether it is suitable for status records."""
+        topic = self._job.state_topic
+        # This request has a short timeout, unlike the following ones.
+        if not registry.read(self._client, [self._job.name], timeout=_TIMEOUT).jobs:
+            policy = topics.configs_of(self._client, topic).get("cleanup.policy", "compact")
+            exists = topics.exists(self._client, topic)
+            if topic in inputs or policy != "compact" or (exists and self._has_other_partitions_in_use()):
+                self._warn_of_foreign_topic()
+                return False
+            if not exists and not may_create:
+                return False
+            if not exists:
+                factor = self._replication_factor(inputs)
+                self._client.create_topic(topic, 1, factor, config=topics.STATE_CONFIGS, exist_ok=True)
+                topics.once_known(lambda: self._client.topic(topic).partitions, time.sleep)
+        self._has_checked_topic = True
+        return True
+
+    def _has_other_partitions_in_use(self) -> bool:
+        return any(self._client.topic(self._job.state_topic).latest_offsets()[1:])
+
+    def _replication_factor(self, inputs: Sequence[str]) -> int | None:
+        names = [name for name in inputs if topics.is_topic_name(name)]
+        if all(topics.exists(self._client, name) for name in names):
+            return topics.replicas_like(self._client, names)
+        brokers = len(self._client.admin().describe_cluster().brokers)
+        return min(brokers, _REPLICAS) if brokers > 1 else None
+
+    def _warn_of_foreign_topic(self) -> None:
+        self._warn(f"topic {self._job.state_topic} belongs to something else, so give the job another name")
+
+    def _warn(self, cause: object) -> None:
+        if not self._has_warned and not self._closed.is_set():
+            self._has_warned = True
+            LOG.warning("%s cannot publish its status: %s", self._job.title, cause)

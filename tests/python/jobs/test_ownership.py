@@ -1,0 +1,103 @@
+"""A job modifies and deletes only what it owns."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.jobs import listed
+
+COUNT = "SELECT count(*) AS n FROM orders"
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster() as cluster:
+        with cluster.producer() as producer:
+            producer.send_table("orders", [{"n": 1}, {"n": 2}, {"n": 3}])
+        yield cluster
+
+
+def job(cluster: sl.Cluster, kind: str, directory: Path, **options: Any) -> Any:
+    if kind == "view":
+        return cluster.view("billing", COUNT, **options)
+    if kind == "export":
+        return cluster.export("billing", "orders", directory, schema={"n": pa.int64()}, **options)
+    return cluster.pipeline("billing", "SELECT n FROM orders", inputs="orders", output="out", **options)
+
+
+def committed(cluster: sl.Cluster) -> list[int]:
+    return [commit.offset for commit in cluster.admin().committed_offsets("billing").values()]
+
+
+@pytest.mark.parametrize("kind", ["view", "export", "pipeline"])
+def test_an_existing_group_keeps_its_offsets(
+    cluster: sl.Cluster, tmp_path: Path, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.admin().alter_offsets("billing", {("orders", 0): 1})
+    for _ in range(2):
+        job(cluster, kind, tmp_path).run(until="latest")
+    assert caplog.text.count("leaves the offsets of consumer group 'billing' alone") == 2
+    assert listed(cluster)["billing"]["lag"] == 0
+    cluster.delete_job("billing")
+    assert committed(cluster) == [1]
+
+
+def test_a_job_that_starts_from_its_group_advances_it(cluster: sl.Cluster, tmp_path: Path) -> None:
+    cluster.admin().alter_offsets("billing", {("orders", 0): 1})
+    assert job(cluster, "pipeline", tmp_path, start=sl.committed("billing")).run(until="latest").written == 2
+    cluster.delete_job("billing")
+    assert committed(cluster) == [3]
+
+
+@pytest.mark.parametrize("kind", ["export", "pipeline"])
+def test_another_kind_is_rejected_before_it_fences(cluster: sl.Cluster, tmp_path: Path, kind: str) -> None:
+    other = job(cluster, kind, tmp_path)
+    with job(cluster, "view", tmp_path).start() as run:
+        for call in (other.run, other.reset):
+            with pytest.raises(sl.JobError, match="another kind of job"):
+                call()
+        with pytest.raises(sl.JobError, match="while it is running"):
+            cluster.delete_job("billing")
+        cluster.producer().send("orders", {"n": 4}).result()
+        run.catch_up(timeout=60)
+        assert run._runner.health.error_count == 0
+    with pytest.raises(sl.JobError, match="the name belongs to view"):
+        other.delete()
+    cluster.delete_job("billing")
+    assert other.run(until="latest").written == 4
+
+
+@pytest.mark.parametrize("value", ["open", {"open": True}, None])
+def test_a_users_state_topic_is_not_a_job(cluster: sl.Cluster, tmp_path: Path, value: Any) -> None:
+    topic = cluster.create_topic("billing-state", cleanup_policy="compact")
+    cluster.producer().send("billing-state", value, key="billing").result()
+    assert not cluster.jobs()
+    with pytest.raises(sl.JobError, match="not found"):
+        cluster.delete_job("billing")
+    with pytest.raises(sl.JobError, match="records that no job has written"):
+        job(cluster, "pipeline", tmp_path).run()
+    assert topic.latest_offsets() == [1]
+
+
+def test_group_offsets_do_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
+    cluster.create_topic("billing", cleanup_policy="compact")
+    cluster.producer().send("billing", {"due": 5}, key={"id": 1}).result()
+    cluster.admin().alter_offsets("billing", {("billing", 0): 1})
+    with pytest.raises(sl.JobError, match="no view has written"):
+        cluster.view("billing", COUNT).run()
+    assert cluster.topics() == ["billing", "orders"]
+
+
+def test_a_shared_output_survives_and_its_readers_stop_waiting(cluster: sl.Cluster) -> None:
+    for name in ("a", "b"):
+        cluster.pipeline(name, "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
+    with pytest.raises(sl.JobError, match='job "b" also writes topic "out"'):
+        cluster.delete_job("a", outputs=True)
+    cluster.delete_job("a")
+    assert cluster.topic("out-watermarks").to_pyarrow()["value"][-1].as_py() == b'{"format":1,"pipeline":"a"}'
+    cluster.delete_job("b")
+    assert cluster.topics() == ["orders", "out"]
