@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help prerequisites demo develop test test-fast test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -69,7 +69,7 @@ develop: prerequisites $(TOOLS) ## install the package in editable mode, so that
 	@[ -e $(EDITABLE) ] || { rm -f $(INSTALLED) && touch $(EDITABLE); }
 	@$(MAKE) --no-print-directory --silent $(INSTALLED)
 
-test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every feature, in about two minutes
+test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every feature that needs no external server, in about two minutes
 	$(call pytest,not peer and not long) @tests/fast.txt
 
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
@@ -91,7 +91,10 @@ test-binaries:
 	$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
 
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
-	$(call pytest,not peer and not long)
+	$(call pytest,not peer and not long and not docs)
+
+test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the type stub and the types of the examples
+	$(call pytest,docs and not peer and not long)
 
 test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the examples of the manual with the oldest supported pyarrow, pandas, polars and DuckDB
 	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send or features or schemas or find'

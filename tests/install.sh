@@ -38,6 +38,9 @@ released() {
   git archive "$commit" | tar -x -m -C "$file.src"
   # With a version of their own, its crates share the target folder and the compiled dependencies with those of this checkout.
   sed -i "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" "$file.src/Cargo.toml"
+  # Sharing also requires the same profiles.
+  sed -i '/^\[profile\.dev\]/,$d' "$file.src/Cargo.toml"
+  sed -n '/^\[profile\.dev\]/,$p' Cargo.toml >>"$file.src/Cargo.toml"
   (cd "$file.src" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --features test-util --bin strandline)
   mv "$CARGO_TARGET_DIR/debug/strandline" "$file"
   rm -r "$file.src"

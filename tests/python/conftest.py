@@ -25,6 +25,13 @@ def _cheap_collections() -> None:
     gc.freeze()
 
 
+@pytest.fixture
+def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
+    """Runs nested sessions without unrelated plugins, which account for almost half of their startup time."""
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-p no:hypothesispytest -p no:anyio")
+    return pytester
+
+
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[sl.Cluster]:
     """A broker for all tests that do not disturb others."""

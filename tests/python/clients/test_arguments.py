@@ -44,7 +44,7 @@ KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
 # A parameter with one of these names must have one of the types above.
 NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
 # Records take their fields as they are, and only the package itself calls the others.
-EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._poll"
+EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._(poll|search)"
 
 
 class Parameter(NamedTuple):

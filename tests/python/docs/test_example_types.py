@@ -12,6 +12,8 @@ import pytest
 from support import ROOT
 from support.manual import PAGES, blocks
 
+pytestmark = pytest.mark.docs
+
 # These pages call Dask, pyiceberg, other Kafka clients or parts of pandas, whose types are incomplete.
 WITH_UNTYPED_LIBRARIES = {"big-data", "existing-tests", "features", "iceberg", "other-clients", "query"}
 # The types of a package that one example uses, and that only users of Amazon MSK need.

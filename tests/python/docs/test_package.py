@@ -10,6 +10,8 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
+import pytest
+
 import strandline
 
 
@@ -71,6 +73,7 @@ def test_each_name_that_the_bindings_call_exists() -> None:
     assert [file.name for file in sources if re.search(r'import\((py, )?"strandline', file.read_text())] == []
 
 
+@pytest.mark.docs
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # Libraries that are imported only for type checking; aliases of a `Literal`, which stubtest takes for a union;
     # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a

@@ -15,6 +15,8 @@ import pytest
 from support import ROOT
 from support.manual import DOCS
 
+pytestmark = pytest.mark.docs
+
 HEADING = re.compile(r'<h\d id="(strandline[\w.]*)"')
 PARAMETER = re.compile(r"<b><code>([\w*]+)</code></b>(.*?)<div", re.DOTALL)
 

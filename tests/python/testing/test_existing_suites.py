@@ -19,8 +19,6 @@ from support import ROOT
 from support.brokers import free_port, strandline_binary
 from support.waiting import until
 
-pytest_plugins = ["pytester"]
-
 # Prints the error of the first request for a missing topic, the offset of a new record, and the registry's URL.
 # It sends Metadata v0 itself, because client libraries repeat the request and may report a later response.
 CLIENT = """

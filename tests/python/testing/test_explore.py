@@ -16,7 +16,6 @@ import strandline as sl
 from strandline.explore import ExplorationError, Run, explore, replay
 from support import ROOT
 
-pytest_plugins = ["pytester"]
 PAGE = ROOT / "docs" / "crash-points.md"
 # A loaded machine must not make a run stuck.
 PATIENT = {"seed": shop.three_orders, "timeout": 60}

@@ -7,8 +7,6 @@ import pytest
 import strandline as sl
 from strandline.testing import KafkaTopic
 
-pytest_plugins = ["pytester"]
-
 FIXED_TOPIC = """
 import pytest
 

@@ -15,8 +15,6 @@ from strandline.testing import KafkaTopic, TopicFactory
 from strandline.types import Acl
 from support import ROOT
 
-pytest_plugins = ["pytester"]
-
 
 def test_our_own_clients(kafka_topic: KafkaTopic, kafka_producer: sl.Producer, kafka_consumer: sl.Consumer) -> None:
     kafka_producer.send(kafka_topic, key="UA", value="119.00").result()
