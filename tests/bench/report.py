@@ -64,8 +64,8 @@ def machine() -> str:
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, cwd=ROOT, check=False
     )
-    model = models[0] if models else "an unknown kind"
-    return f"All figures are from {os.cpu_count()} cores of {model}, at commit {commit.stdout.strip()}."
+    model = models[0] if models else "an unknown CPU"
+    return f"*{os.cpu_count()} cores of {model}, commit {commit.stdout.strip()}*"
 
 
 def with_section(page: str, mark: str, text: str) -> str:
@@ -77,15 +77,8 @@ def with_section(page: str, mark: str, text: str) -> str:
 
 
 def publish(mark: str, *tables: str, write: bool) -> None:
-    """Print tables. With `write`, they also replace their section of the docs.
-
-    The page has the figures of one commit on one machine, so those of another one are removed.
-    """
-    text = "\n\n".join(filter(None, tables))
-    print(text, machine(), sep="\n\n", flush=True)
+    """Print tables with their hardware and commit. With `write`, also replace their section of the docs."""
+    text = "\n\n".join(filter(None, [*tables, machine()]))
+    print(text, flush=True)
     if write:
-        page = PAGE.read_text()
-        if machine() not in page:
-            page = with_section(page, r"\w+", "This is not measured yet.")
-            page = with_section(page, "machine", machine())
-        PAGE.write_text(with_section(page, mark, text))
+        PAGE.write_text(with_section(PAGE.read_text(), mark, text))

@@ -1,9 +1,9 @@
-"""The slowest records of a steady load on three replicas, while segments roll and retention deletes them.
+"""Acknowledgement latency of a steady load on three replicas, for Strandline and Apache Kafka in turn.
 
-    tail.py [--runs 5] [--seconds 130] [--set KEY=VALUE] [--write]
+    tail.py [--runs 3] [--seconds 130] [--rate 10000] [--peers both] [--set KEY=VALUE] [--write]
 
-A run is long enough to have the work that a broker does once a minute, twice. A bare appender runs beside the load: if
-it waits too, the machine has stalled.
+Segments roll and retention deletes them during each run, which also spans the brokers' once-a-minute tasks. A plain
+file appender runs beside the load, to show whether the machine itself has stalled.
 """
 
 import argparse
@@ -14,19 +14,21 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from broker import KafkaAsShipped
 from measures import load
 from process import stolen_seconds
-from report import Figures, collected, publish, shown, table
+from report import RUNS, Figures, cell, collected, publish, table
 
-import strandline as sl
+from support.nodes import Node, Nodes, Ours
+from support.topics import create
 
-#: Retention keeps one closed segment, so it deletes one every 21 s.
-RETENTION = {
-    "log.retention.bytes": str(1 << 30),
-    "log.retention.check.interval.ms": "5000",
-    "log.segment.delete.delay.ms": "1000",
-}
+KINDS: dict[str, type[Node]] = {"kafka": KafkaAsShipped, "strandline": Ours}
+RECORD_BYTES = 1_000
+SECONDS_PER_SEGMENT = 20
 PAUSE = 0.005
 
 
@@ -42,51 +44,58 @@ def append_until(stop: threading.Event) -> list[float]:
             delays.append(1000 * (time.monotonic() - due))
 
 
-def measure(seconds: int, settings: dict[str, str]) -> Figures:
-    """Return the times until an acknowledgement, the stalls of the brokers, and those of the bare appender."""
+def measure(kind: type[Node], seconds: int, rate: int, settings: dict[str, str]) -> Figures:
+    """Return the latency percentiles of the acknowledgements and of the plain appender."""
+    segment_bytes = str(min(SECONDS_PER_SEGMENT * rate * RECORD_BYTES, 1 << 30))
+    defaults = {
+        "log.segment.bytes": segment_bytes,
+        "log.retention.bytes": segment_bytes,
+        "log.retention.check.interval.ms": "5000",
+        "log.segment.delete.delay.ms": "1000",
+        "min.insync.replicas": "2",
+    }
     stop = threading.Event()
-    # Otherwise this run would wait while the file system frees the blocks of the one before it.
+    # Otherwise this run would wait while the file system frees the previous run's blocks.
     os.sync()
-    with (
-        tempfile.TemporaryDirectory(prefix="bench-tail-") as folder,
-        sl.Cluster(brokers=3, isolation="process", data_dir=folder, config=RETENTION | settings) as cluster,
-        ThreadPoolExecutor(1) as thread,
-    ):
-        cluster.create_topic("steady", 1, 3, min_insync_replicas=2)
-        cluster.wait_healthy()
-        appending = thread.submit(append_until, stop)
-        stolen = stolen_seconds()
+    with tempfile.TemporaryDirectory(prefix="bench-tail-") as directory, ThreadPoolExecutor(1) as thread:
+        nodes = Nodes(Path(directory), defaults | settings, kind=kind)
         try:
-            ages = load("steady", cluster.bootstrap_servers, "steady", seconds, 50_000, 1_000)
+            create(nodes.bootstrap, "steady", replicas=3)
+            appending = thread.submit(append_until, stop)
+            stolen = stolen_seconds()
+            ages = load("steady", nodes.bootstrap, "steady", seconds, rate, RECORD_BYTES)
+            stolen = stolen_seconds() - stolen
         finally:
             stop.set()
-        stolen = stolen_seconds() - stolen
-        metrics = cluster.metrics().to_polars()
+            nodes.kill()
     figures = {f"{name}, ms": age for name, age in ages.items()}
-    figures["appends over 50 ms"] = float(metrics.filter(name="strandline_append_stalls_total")["value"].sum())
-    figures["bare appender, p99, ms"] = statistics.quantiles(appending.result(), n=100)[-1]
-    figures["bare appender, max, ms"] = max(appending.result())
-    figures["the host withholds the cores, % of the time"] = 100 * stolen / seconds
-    print(figures, file=sys.stderr)
+    figures["plain appender, p99, ms"] = statistics.quantiles(appending.result(), n=100)[-1]
+    figures["plain appender, max, ms"] = max(appending.result())
+    figures["CPU steal time, %"] = 100 * stolen / seconds
+    print(kind.__name__, figures, file=sys.stderr)
     return figures
 
 
 def main() -> None:
     """Measure, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--runs", type=int, default=RUNS)
+    parser.add_argument("--rate", type=int, default=10_000, help="records per second, in multiples of 1,000")
+    parser.add_argument("--peers", choices=["both", *KINDS], default="both")
     parser.add_argument("--seconds", type=int, default=130)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     chosen = parser.parse_args()
     settings = dict(setting.split("=", 1) for setting in chosen.set)
-    found = collected(measure(chosen.seconds, settings) for _ in range(chosen.runs))
-    # Each run has a column, so that a long tail is above the stalls of the same run.
-    heads = [f"three replicas, 50 MB/s for {chosen.seconds} s", *(f"run {n + 1}" for n in range(chosen.runs))]
-    rows = []
-    for label, runs in found.items():
-        rows.append([label, *(f"{run:.0f}" if run % 1 == 0 else shown(run) for run in runs)])
-    publish("tail", table(heads, rows), write=chosen.write)
+    os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
+    runs: dict[str, list[Figures]] = {name: [] for name in KINDS}
+    for _ in range(chosen.runs):
+        for name in KINDS if chosen.peers == "both" else [chosen.peers]:
+            runs[name].append(measure(KINDS[name], chosen.seconds, chosen.rate, settings))
+    theirs, ours = map(collected, runs.values())
+    title = f"three replicas, {chosen.rate * RECORD_BYTES / 1e6:g} MB/s for {chosen.seconds} s"
+    rows = [[label, cell(theirs[label]), cell(ours[label])] for label in theirs | ours]
+    publish("tail", table([title, "Apache Kafka 4.4.0", "Strandline"], rows), write=chosen.write)
 
 
 if __name__ == "__main__":
