@@ -303,7 +303,7 @@ def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Call
         for doubt in report.doubts:
             warnings.warn(f"kafka_explore does not count this run: {doubt}", stacklevel=2)
         for reason in report.warnings:
-            warnings.warn(f"kafka_explore may have missed a mistake: {reason}", stacklevel=2)
+            warnings.warn(f"kafka_explore may have missed a bug: {reason}", stacklevel=2)
         return report
 
     return explore_and_check

@@ -43,7 +43,10 @@ class Listening:
         self._cluster: Any = None
         config.add_cleanup(self._closing.close)
         if is_served and self.spec.config:
-            sentence = "strandline_config does not apply to the broker of `strandline serve`: give that --override"
+            sentence = (
+                "strandline_config does not apply to a broker started by `strandline serve`: pass --override to "
+                "that command"
+            )
             config.issue_config_time_warning(pytest.PytestConfigWarning(sentence), stacklevel=2)
         if not self.is_own:
             # A test may change the variables.
@@ -53,7 +56,7 @@ class Listening:
         try:
             self._address = self.cluster().bootstrap_servers
         except (OSError, sl.KafkaError) as error:
-            raise pytest.UsageError(f"strandline_listen is {address}, and no broker can start there: {error}") from None
+            raise pytest.UsageError(f"cannot start a broker at {address} (strandline_listen): {error}") from None
         self._registry = self.cluster().schema_registry_url
         patch = self._closing.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(_STARTED, address)
@@ -65,7 +68,9 @@ class Listening:
         """The URL of its schema registry."""
         if self._registry is None:
             option = "--override schema.registry.listener=http://127.0.0.1:8081"
-            raise pytest.UsageError(f"the broker of `strandline serve` has no schema registry: give it {option}")
+            raise pytest.UsageError(
+                f"the broker started by `strandline serve` has no schema registry: restart it with {option}"
+            )
         return self._registry
 
     def running(self) -> Cluster | None:

@@ -26,9 +26,9 @@ def requested(node: pytest.Item) -> dict[str, Any]:
         wrong = [f"{name}=" for name in given if name not in values] + [repr(value) for value in marker.args]
         if wrong:
             pytest.fail(
-                f"{node.nodeid}: pytest.mark.kafka does not take {', '.join(wrong)}: it takes fresh=True, "
-                "brokers=n, config={...}, topic_config={...}, num_partitions=n, clock='manual', tls=True, users={...}, "
-                "acls=[...] and seed=function",
+                f"{node.nodeid}: pytest.mark.kafka does not accept {', '.join(wrong)}: valid arguments are "
+                f"fresh=True, brokers=n, config={{...}}, topic_config={{...}}, num_partitions=n, clock='manual', "
+                f"tls=True, users={{...}}, acls=[...] and seed=function",
                 pytrace=False,
             )
         for name in ("config", "topic_config"):
@@ -91,5 +91,5 @@ def partitions(config: pytest.Config) -> int:
     """Read the number of partitions of the fixtures' topics."""
     text = str(config.getini("strandline_topic_partitions"))
     if not text.isdecimal() or int(text) < 1:
-        pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a number, at least 1", pytrace=False)
+        pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a positive integer", pytrace=False)
     return int(text)

@@ -30,7 +30,7 @@ def main() -> int:
     package = find("strandline")
     found = find("strandline._strandline", package.submodule_search_locations) if package else None
     if found is None or found.loader is None:
-        sys.exit("strandline: the extension module is missing: install the package again")
+        sys.exit("strandline: the extension module is missing: reinstall the package")
     native = found.loader.create_module(found)
     assert native is not None
     found.loader.exec_module(native)

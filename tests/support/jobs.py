@@ -127,7 +127,7 @@ class Mirror(Kind):
     stops: ClassVar[dict[str, str]] = {
         **dict.fromkeys(["fork", "restore"], "is not a mirror topic"),
         **dict.fromkeys(["promote", "failover"], '"in"'),
-        "topic_created_again": "was created again on the source",
+        "topic_created_again": "was recreated on the source",
     }
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
@@ -162,7 +162,7 @@ class Sink(Kind):
 
 class Capture(Kind):
     expression = """client.capture(name, url, tables=["numbers"])"""
-    stops: ClassVar[dict[str, str]] = {"old_site_returns": "is ahead of its state"}
+    stops: ClassVar[dict[str, str]] = {"old_site_returns": "is ahead of the capture's checkpoint"}
     needs_postgres = True
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:

@@ -43,7 +43,7 @@ def _too_old(package: str, version: str) -> str | None:
     if not numbers or numbers >= OLDEST.get(package, ()):
         return None
     oldest = ".".join(map(str, OLDEST[package]))
-    return f"needs {package} {oldest} or later, and {version} is installed: pip install --upgrade {package}"
+    return f"needs {package} {oldest} or later, but {version} is installed: pip install --upgrade {package}"
 
 
 _logged: set[str] = set()

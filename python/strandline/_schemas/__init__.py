@@ -52,7 +52,7 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
     for name, kind in schema.items() if isinstance(schema, dict) else ():
         if isinstance(kind, type):
             raise TypeError(
-                f"field {name} of the schema is {kind.__name__}: a dict needs Arrow's types, such as pa.int64()"
+                f"schema field {name} is {kind.__name__}: a dict schema requires Arrow types, such as pa.int64()"
             )
     if kinds.is_model(schema):
         return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), has_notes=has_notes))
@@ -64,7 +64,7 @@ def for_scan(schema: object) -> object:
     if hasattr(schema, "__arrow_c_schema__"):
         return schema
     if not has_columns(schema):
-        expected = "a pyarrow.Schema, or anything else with __arrow_c_schema__, a pydantic model or a dataclass"
+        expected = "a pyarrow.Schema, an object with __arrow_c_schema__, a pydantic model or a dataclass"
         raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}")
     return to_arrow(schema, has_notes=True)
 
@@ -79,12 +79,10 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
         kind = texts.as_written(kinds.of_annotation(schema, ""), form)
     elif has_columns(schema):
         name = re.sub(r"^(?=\d)|\W", "_", topic, flags=re.ASCII) + "_key" * is_key
-        is_type = isinstance(schema, needs("pyarrow", "a schema of Arrow").DataType)
+        is_type = isinstance(schema, needs("pyarrow", "an Arrow schema").DataType)
         kind = kinds.of_arrow(schema if is_type else needs("pyarrow", "").struct([*to_arrow(schema)]), name)
     else:
-        expected = (
-            "a schema of Arrow, a pydantic model, a dataclass, the text of a schema, or a generated Protobuf class"
-        )
+        expected = "an Arrow schema, a pydantic model, a dataclass, a schema string, or a generated Protobuf class"
         raise TypeError(f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}")
     model = json.dumps(texts.model(kind)) if isinstance(schema, type) or form == "protobuf" else None
     if form == "protobuf":

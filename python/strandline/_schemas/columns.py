@@ -36,8 +36,8 @@ def _notes(kind: Kind) -> dict[str, str] | None:
         return notes or None
     for path in field.sources:
         if len(path) > 1:
-            problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which a scan does not follow"
-            warnings.warn(f"{problem}: declare the object around it, and name the path in columns=", stacklevel=1)
+            problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which scans do not support"
+            warnings.warn(f"{problem}: declare the enclosing object and select the path with columns=", stacklevel=1)
     sources = [path[0] for path in field.sources if len(path) == 1]
     names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
     if names != [field.name]:

@@ -103,7 +103,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     for base, kind in _PLAIN.items():
         if origin is None and isinstance(hint, type) and issubclass(hint, base):
             return kind
-    problem = "contains itself" if hint in around else "has no type of a schema"
+    problem = "contains itself" if hint in around else "has no equivalent schema type"
     where = f"field {path} is" if path else "the schema is"
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
 
@@ -177,7 +177,7 @@ def of_arrow(kind: Any, title: str) -> Kind:
     )
     if pa.types.is_integer(kind) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
         return Kind(word)
-    raise TypeError(f"the schema has the type {kind} in {title}, which cannot be declared: use another one")
+    raise TypeError(f"the type {kind} in {title} is not supported in a declared schema: use a different type")
 
 
 def spelled(kind: Kind) -> str:

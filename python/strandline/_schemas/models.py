@@ -76,7 +76,7 @@ def _of_dataclass(model: Any) -> list[ModelField]:
     try:
         hints = get_type_hints(model, include_extras=True)
     except NameError as error:
-        raise TypeError(f"an annotation of {model.__name__} names a type that its module lacks: {error}") from error
+        raise TypeError(f"cannot resolve a type annotation of {model.__name__}: {error}") from error
     fields = []
     for it in dataclasses.fields(model):
         default = it.default if it.default_factory is MISSING else _made(it.default_factory)

@@ -69,13 +69,15 @@ def _own_name(field: Kind) -> str | None:
 
 
 def _lacks(language: str, field: str, what: str) -> ValueError:
-    return ValueError(f"field {field or 'value'} has {what}, which {language} lacks: declare another type for it")
+    return ValueError(
+        f"field {field or 'value'} has {what}, which {language} does not support: declare a different type"
+    )
 
 
 def _checked(name: str, language: str) -> str:
     if not _NAME.fullmatch(name):
-        rule = "has letters without accents, digits and underscores, and does not begin with a digit"
-        raise ValueError(f"the schema has the name {name!r}: a name in {language} {rule}")
+        rule = "may contain only ASCII letters, digits and underscores, and must not start with a digit"
+        raise ValueError(f"invalid name {name!r} in the schema: {language} names {rule}")
     return name
 
 
@@ -140,7 +142,7 @@ def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str
 def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
     """Return a file whose first message has this type, and the defaults of its fields. They are numbered in order."""
     if root.word != "struct":
-        raise ValueError("a schema in Protobuf must have fields: declare a model, or a schema of Arrow")
+        raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
     defined: set[tuple[str, str]] = set()
     messages: dict[str, str] = {}
     defaults: dict[str, object] = {}

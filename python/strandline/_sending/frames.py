@@ -250,7 +250,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
                 cells = {
                     it: cell for row in rows for it, cell in row.items() if cell is not None and columns.is_field(it)
                 }
-                error.args = (f"{error}. Or declare the types that you mean: {suggestion(cells)}",)
+                error.args = (f"{error}. Or declare the types explicitly: {suggestion(cells)}",)
             raise
     if not made:
         # A table without columns keeps its number of rows.

@@ -183,7 +183,7 @@ def table(
     """
     topic = convert.topic("topic", topic)
     if str(errors) in ("reject", "column"):
-        sentence = f'errors of table {topic} is {errors!r}: it must be "raise" or "null"'
+        sentence = f'errors for table {topic} is {errors!r}: it must be "raise" or "null"'
         raise ValueError(sentence)
     options = scan_options(
         partitions=partitions,
@@ -231,7 +231,7 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     fields, keys = checked_schema(schema), _column_names("key", key)
     for name in keys:
         if name not in fields.names or fields.field(name).type.num_fields:
-            sentence = f"key is {key!r}: it must name columns of the schema that are not nested, among {fields.names}"
+            sentence = f"key is {key!r}: it must name non-nested schema columns (the schema has {fields.names})"
             raise ValueError(sentence)
     return State(keys, fields, None if ttl is None else _positive("ttl", ttl))
 
@@ -268,7 +268,7 @@ def _positive(name: str, duration: Duration) -> int:
 def _column_names(name: str, given: object) -> list[str]:
     names: list[Any] = [*given] if isinstance(given, list | tuple) else [given]
     if {*map(type, names)} != {str}:
-        sentence = f"{name} is {given!r}: it must be the name of a column, or a list of names"
+        sentence = f"{name} is {given!r}: it must be a column name or a list of column names"
         raise TypeError(sentence)
     return names
 
@@ -283,17 +283,17 @@ def _named(inputs: Any) -> dict[str, Any]:
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
         if any(isinstance(it, State) or _is_frame(it) for it in listed):
-            sentence = "inputs has a state or a frame without a name: name each input in a dict"
+            sentence = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
             raise TypeError(sentence)
         names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
         if len({*names}) < len(names):
-            sentence = f"inputs has a topic twice, {names}: name each input in a dict"
+            sentence = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
             raise ValueError(sentence)
         inputs = dict(zip(names, listed, strict=True))
     given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
     for name, it in given.items():
         if not isinstance(it, Rows | Table | State) and not _is_frame(it):
-            kinds = "strandline.rows(...) or table(...) or state(...), or a frame"
+            kinds = "strandline.rows(...), table(...), state(...) or a DataFrame"
             raise TypeError(f"input {name!r} is {it!r}: it must be {kinds}")
     return given
 

@@ -36,7 +36,7 @@ def checked_schema(schema: Any) -> pa.Schema:
     def check(name: str, kind: pa.DataType) -> None:
         if not re.match(rf"({_KEPT})\b", str(kind)):
             advice = "use booleans, numbers, text, bytes, dates, timestamps, or lists and structs of those"
-            raise TypeError(f"column {name!r} of the state has the type {kind}, which cannot be stored: {advice}")
+            raise TypeError(f"state column {name!r} has type {kind}, which cannot be stored: {advice}")
         for at in range(kind.num_fields):
             check(name, kind.field(at).type)
 
@@ -68,9 +68,9 @@ class Changelog:
         if not self.lineage.continues(saved["id"]):
             self.lineage.check_visible(spec.job, topic)
         if not self.lineage.continues(saved["id"]) or first > self.first:
-            raise spec.needs_reset(f"topic {topic}, or its first records, were deleted")
+            raise spec.needs_reset(f"topic {topic} or its earliest records were deleted")
         if saved["key"] != key:
-            raise spec.needs_reset(f"the key in topic {topic} was {saved['key']} and not {key}")
+            raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {key}")
         rows.clock = saved["clock"]
         columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}

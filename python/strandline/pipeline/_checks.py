@@ -33,7 +33,7 @@ Tables = dict[str, pa.Table]
 ENOUGH = 1000
 # The largest number of rows of other keys with which a run tries a query.
 _HIDDEN_ROWS = 100_000
-_ONLY_OWN_KEYS = "a call gets only the keys of its rows if each input has columns with the names of the state's key"
+_ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
 _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_dictionary,
@@ -75,7 +75,7 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
         if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
             continue
         rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
-        problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {count} slices"
+        problem = f"{rows[0]:,} rows in a single batch but {rows[1]:,} in {count} batches"
         if rows[0] == rows[1]:
             if not rows[0]:
                 continue
@@ -84,15 +84,15 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
             if (column := _other_values(one, other)) is None:
                 _warn_of_order(spec, topic, one, other)
                 continue
-            problem = f"other values of {column!r} in {count} slices than at once"
+            problem = f"different values of {column!r} in {count} batches than in a single batch"
         advice = (
             "group by window_start"
             if spec.window
             else "aggregates need a window, and lag or a running total needs sl.state"
         )
         advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
-        others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
-        sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
+        others = "a join needs margins, a list needs ORDER BY, and LIMIT is not supported"
+        sentence = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
         return f"{sentence}: {advice}; {others}"
     return None
 
@@ -136,8 +136,8 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
         return
     one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
     if any(_differ(one[name], other[name]) for name in one.column_names):
-        sentence = f"the query of pipeline {spec.name!r} gives the rows of a key in an order that depends on timing"
-        advice = 'a join or a GROUP BY keeps no order, so end it with an ORDER BY, such as by "offset"'
+        sentence = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
+        advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
         warnings.warn(f"{sentence}: {advice}", stacklevel=1)
 
 
@@ -224,8 +224,11 @@ class Trial:
             # A query with the time or with random numbers never gives the same rows twice.
             if _lacks_rows(spec, run(some, given), run(some, given)):
                 return None
-            problem = f"gives other results with all rows of state {hiding[0]!r} than with those that a call gets"
-            return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so give that key another name"
+            problem = (
+                f"returns different results with all rows of state {hiding[0]!r} than with the rows that a call "
+                "receives"
+            )
+            return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"
 
         # An empty state hides nothing yet.
         if any(map(len, memory.rows.values())):
@@ -239,7 +242,7 @@ class Trial:
         except Warning:
             raise
         except Exception as error:  # the call itself shows whether the query works
-            sentence = f"the query of pipeline {self.query.spec.name!r} fails on a part of its rows: {error!r}"
+            sentence = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
         self._has_warned = sentence is not None
         if sentence is not None:
             warnings.warn(sentence, stacklevel=1)

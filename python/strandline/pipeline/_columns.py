@@ -63,19 +63,21 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
     table = _with_paths(table, [*named, *by, *(given.options.get("columns") or {}).values()])
     of_paths = table.column_names[len(scanned) :]
     if by:
-        found_by = [needed(it, "for its sessions") for it in by]
+        found_by = [needed(it, "to group sessions by") for it in by]
         table = table.append_column(KEY, identities(table[it] if it else pa.nulls(len(table)) for it in found_by))
     if name in spec.tables:
         key = source_of(given.options, spec.tables[name].key)
         table, identity = _keyed(spec, name, table, _found(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
-        time = needed(spec.rows[name].time_source, "for its time")
+        time = needed(spec.rows[name].time_source, "to use as its event time")
         if time is not None and is_text(table[time].type):
             texts[time] = table[time]
             table = table.set_column(table.column_names.index(time), time, parse_times(table[time], unit))
         if time is not None and not is_time(kind := table[time].type):
-            raise PipelineError(f"column {time!r} of input {name!r} is {kind}: a time is a timestamp, text or a number")
+            raise PipelineError(
+                f"column {time!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
+            )
         table = table.append_column(TIME, _times(name, table, time, unit))
         if time is not None and (unit is not None or time in of_paths):
             table = table.append_column(EXACT, table[time])
@@ -85,9 +87,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
         if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
             time = None
             if source != "timestamp" and not lacks_fields:
-                sentence = (
-                    f"input {name!r} has no column {source!r} with times, so its partitions are not merged by time"
-                )
+                sentence = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
                 warnings.warn(f"{sentence}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
         table = table.append_column(TIME, _times(name, table, time, unit))
     sources = {it: it for it in table.column_names if it not in of_paths}
@@ -109,9 +109,10 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
     times = millis_of(table[column], unit)
     if unit is None and (pc.max(times).as_py() or 0) in _SECONDS:
         sentence = (
-            f"column {column!r} of input {name!r} has times of 10 digits, which are read as milliseconds, in 1970"
+            f"column {column!r} of input {name!r} contains 10-digit timestamps, which are read as milliseconds and "
+            "fall in 1970"
         )
-        warnings.warn(f'{sentence}: unit="s" reads them as seconds', stacklevel=1)
+        warnings.warn(f'{sentence}: pass unit="s" to read them as seconds', stacklevel=1)
     return times
 
 
@@ -130,16 +131,16 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
         is_meant = spec.rows[name].time_source == "window_end"
         if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
             sentence = f"the column window_end of input {name!r} is a field, not the end of its window"
-            warnings.warn(f"{sentence}: leave the field out or rename it with columns=", stacklevel=1)
+            warnings.warn(f"{sentence}: omit or rename the field with columns=", stacklevel=1)
     for column in OF_RECORDS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
         if column == "timestamp" and is_timed:
-            sentence = f"the time of input {name!r} is the timestamp of each record, not its field timestamp"
-            warnings.warn(f'{sentence}: time="value.timestamp" takes the field', stacklevel=1)
+            sentence = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
+            warnings.warn(f'{sentence}: pass time="value.timestamp" to use the field', stacklevel=1)
         elif column in used and (field not in used or (chosen is None and spec.sql is None)):
-            sentence = f"the column {column} of input {name!r} is that of each record, not its field {column}"
-            warnings.warn(f'{sentence}: the field is "{field}", and columns= can rename it', stacklevel=1)
+            sentence = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
+            warnings.warn(f'{sentence}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
 
 
 def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
@@ -153,7 +154,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     if column not in table.column_names:
         if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
             raise PipelineError(
-                f"the keys of topic {given.topic} are no text, and its values lack {column!r}: {advice}"
+                f"the keys of topic {given.topic} are not text, and its values lack {column!r}: {advice}"
             )
         return table.append_column(column, values), identity
     identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
@@ -163,7 +164,9 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     keys, kind = pc.if_else(is_lacking, keys, None), table[column].type
     if (values := _key_as(keys, kind)) is None:
         if given.options["errors"] != "null":
-            raise PipelineError(f"a value of topic {given.topic} lacks {column!r}, and its key is no {kind}: {advice}")
+            raise PipelineError(
+                f"a value of topic {given.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
+            )
         # A key that cannot be decoded is null, as the value is that it should have replaced.
         distinct = pc.unique(keys)
         each = (_key_as(distinct[at : at + 1], kind) or pa.nulls(1, kind) for at in range(len(distinct)))

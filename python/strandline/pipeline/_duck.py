@@ -28,8 +28,10 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
     fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
     for first, other in alike_names(fields):
-        advice = "rename one with columns=" if other in table.column_names else "leave one out with schema="
-        raise PipelineError(f"input {name!r} has the columns {first} and {other}, which are one name in SQL: {advice}")
+        advice = "rename one with columns=" if other in table.column_names else "exclude one with schema="
+        raise PipelineError(
+            f"input {name!r} has the columns {first} and {other}, which SQL treats as the same name: {advice}"
+        )
     return table
 
 
@@ -101,7 +103,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
-            sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB knows"
+            sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
             raise PipelineError(f"{sentence}: replace it with null, or cast it to VARCHAR")
     if not is_protobuf:
         return table
@@ -109,7 +111,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     fields = [it.with_type(narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))
     for at, name in enumerate(table.column_names):
-        convert = partial(durations, name, "Protobuf lacks: cast it to VARCHAR")
+        convert = partial(durations, name, "Protobuf does not support: cast it to VARCHAR")
         column = replaced(table.select([at]), pa.types.is_interval, convert)
         table = table.set_column(at, column.field(0), column[0])
     return table

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from strandline.pipeline._writer import PipelineState
 
 # The topics of an input, of the state and of `sl.state` may each have been copied up to another step.
-_WRONG_STATE = ". Its rows in sl.state, such as totals, and all results that use them may stay wrong until reset()"
+_WRONG_STATE = (
+    ". Its sl.state rows, such as totals, and any results derived from them may be wrong until you call reset()"
+)
 
 
 def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: bool) -> None:

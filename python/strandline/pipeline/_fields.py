@@ -238,7 +238,9 @@ def _holding(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataTyp
             except _NO_COMMON_TYPE:
                 unfit.add(path)
     for path in sorted(unfit):
-        warnings.warn(f"{'.'.join(path)} is text, because {kinds[path]} does not hold all its values", stacklevel=1)
+        warnings.warn(
+            f"{'.'.join(path)} is read as text because {kinds[path]} cannot represent all its values", stacklevel=1
+        )
     return retyped(column, unfit, pa.string()).field(0).type
 
 

@@ -284,8 +284,8 @@ class Reader:
         for path, kind in leaf_types(found).items():
             if kind == pa.string() and path in floats and path not in self._rounded:
                 self._rounded.add(path)
-                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 does not hold"
-                advice = "Numbers among them are rounded: give the input a schema with a decimal"
+                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 cannot represent"
+                advice = "Numeric values are rounded: give the input a schema with a decimal type"
                 LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
 
     def _take_fractions(self, found: pa.Schema, ranges: Ranges | None) -> None:
@@ -310,7 +310,12 @@ class Reader:
                 return
         if chosen:
             self.fields, self._fixed = (retyped(it, chosen, pa.float64()) for it in (self.fields, self._fixed))
-            LOG.info("pipeline %r has fractions in %s: %s", self.spec.name, self.name, sorted(map(".".join, chosen)))
+            LOG.info(
+                "pipeline %r found fractional values in %s: %s",
+                self.spec.name,
+                self.name,
+                sorted(map(".".join, chosen)),
+            )
 
     def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
         """Yield the values of fields at these offsets or in the whole topic, with null for those that do not fit."""
@@ -343,7 +348,7 @@ class Reader:
             wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
             fields = retyped(pa.schema(both), wide, pa.string())
             if changed := [it.name for it in fields if it not in list(self.fields)]:
-                LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
+                LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields
         self._warn_of_texts(of_several_types(known, found, self.fields))
         self._empty = None
@@ -359,7 +364,7 @@ class Reader:
 
     def _leave_out(self, reason: str) -> None:
         if reason not in self._left_out:
-            LOG.warning("pipeline %r leaves out new fields of %s, because %s", self.spec.name, self.input.topic, reason)
+            LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
         self._left_out.add(reason)
 
     def empty(self) -> pa.Table:
@@ -440,7 +445,7 @@ class Reader:
 
     def _unreadable(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
-        advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
+        advice = f'give input {self.name!r} a matching schema, or pass errors="{policy}"'
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
 
     def _without_errors(self, table: pa.Table) -> pa.Table:
@@ -512,7 +517,10 @@ class WatermarkReader:
         except errors.TopicAuthorizationFailedError:
             # The broker does not say whether the topic exists, unless the client may describe it.
             level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
-            sentence = "pipeline %r may not read topic %s, so it takes no watermarks from a pipeline that writes %s"
+            sentence = (
+                "pipeline %r is not authorized to read topic %s, so it receives no watermarks from pipelines that "
+                "write %s"
+            )
             LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
         self.upstream, self.exists, self.next = Upstream(self.upstream.column), False, 0
         return True

@@ -42,7 +42,10 @@ def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
     """Warn of keys that may have been integers before a fraction widened their column."""
     for name in (it for it in keys if it in table.column_names):
         if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
-            found = f"key: column {name!r} has whole floats, which get other bytes and partitions than integers"
+            found = (
+                f"key: column {name!r} contains whole-number floats, which are serialized and partitioned "
+                "differently from integers"
+            )
             warnings.warn(f"{found}: cast it in the query for integer keys", stacklevel=1)
 
 
@@ -56,8 +59,8 @@ def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list
     else:
         return
     if (known := forms.get(topic, form)) != form:
-        advice = "so equal keys may get other bytes and partitions: cast the key in the query"
-        LOG.warning("the keys of topic %s had %s and have %s, %s", topic, known, form, advice)
+        advice = "so equal keys may be serialized and partitioned differently: cast the key in the query"
+        LOG.warning("the key type of topic %s changed from %s to %s, %s", topic, known, form, advice)
     forms[topic] = form
 
 

@@ -103,7 +103,7 @@ def _table(reader: Reader) -> pa.Table:
 def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
     """Return frames as rows of one partition, and as tables."""
     if set(frames) != {*spec.rows, *spec.tables}:
-        sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
+        sentence = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(sentence)
     given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
@@ -139,7 +139,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
         keys = [it for it in (main, main.removeprefix("value."), "key") if it in table.column_names]
         if not keys:
             known = ", ".join(table.column_names)
-            raise PipelineError(f"input {name!r} has no column {main!r} for its key: its columns are {known}")
+            raise PipelineError(f"input {name!r} has no key column {main!r}: its columns are {known}")
         own |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
     for column, values in own.items():
         table = table.append_column(column, values)
@@ -178,7 +178,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
         total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
         sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
-        advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
+        advice = "; send rows in event time order, or increase lateness" if "late" in reasons else ""
         if "late" in reasons:
             advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
         warnings.warn(sentence + advice, stacklevel=4)
@@ -211,7 +211,7 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
         values = values.select(spec.value_of(topic, table.column_names))
         if misfit := _first_misfit(values, schema, spec.value_format):
-            sentence = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not fit its output_schema"
+            sentence = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
             raise PipelineError(f"{sentence}: {misfit[1]}")
         kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
     for at, field in enumerate(table.schema):

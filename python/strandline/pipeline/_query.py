@@ -59,7 +59,7 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         if has(field.type, pa.types.is_union):
             table = table.set_column(at, field.name, _with_one_type(table[at].to_pylist()))
     if kind == "pandas":
-        needs("pandas", "a pipeline on pandas frames")
+        needs("pandas", "a pandas pipeline")
         from strandline.scan import _for_pandas as for_pandas
 
         # Otherwise one null would change the type of a column, in some calls only.
@@ -67,9 +67,9 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     for at, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             table = table.set_column(
-                at, field.name, durations(field.name, 'polars lacks: pass frame="pyarrow"', table[at])
+                at, field.name, durations(field.name, 'polars does not support: pass frame="pyarrow"', table[at])
             )
-    frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
+    frame = needs("polars", "a polars pipeline").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
 
 
@@ -104,7 +104,10 @@ def to_table(
         if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
             frame = frame.reset_index()
     elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
-        sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
+        sentence = (
+            f"{what} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
+            "DuckDB relation"
+        )
         raise TypeError(sentence)
     converted: Any
     whole = [*keys] if len(keys) == 1 else []
@@ -115,7 +118,9 @@ def to_table(
     if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
         raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
     if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
-        raise PipelineError(f"key: {what} has no column {missing[0]!r}: it has {', '.join(table.column_names)}")
+        raise PipelineError(
+            f"key: {what} has no column {missing[0]!r}: its columns are {', '.join(table.column_names)}"
+        )
     fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
 
@@ -165,7 +170,7 @@ class Query:
         else:
             self.kinds = _kinds(spec.query)
             if inspect.iscoroutinefunction(spec.query):
-                sentence = f"the function of pipeline {spec.name!r} is async: it must be an ordinary one"
+                sentence = f"the function of pipeline {spec.name!r} is async: it must be a regular function"
                 raise TypeError(sentence)
             try:
                 inspect.signature(spec.query).bind(**dict.fromkeys({*names, *({"windows"} & {*self.kinds})}))
@@ -174,10 +179,13 @@ class Query:
                 raise TypeError(sentence) from None
         self.wants_windows = "windows" in self.kinds and "windows" not in names
         if self.wants_windows and spec.window is None:
-            sentence = f"the query of pipeline {spec.name!r} uses windows, and the pipeline has no window"
+            sentence = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
             raise ValueError(sentence)
         if self.wants_windows and spec.sessions is not None:
-            sentence = f"the query of pipeline {spec.name!r} uses windows, which sessions lack: no session is empty"
+            sentence = (
+                f"the query of pipeline {spec.name!r} uses windows, which is not available with sessions because a "
+                "session is never empty"
+            )
             raise ValueError(sentence)
 
     @property
@@ -324,7 +332,7 @@ class Query:
         if looped := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
         if spec.state_topic in results:
-            raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which has its state")
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which is its state topic")
         tables = {}
         for topic, frame in results.items():
             if frame is not None:
@@ -340,7 +348,7 @@ class Query:
             return self.spec.query(
                 **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
             )
-        duckdb = needs("duckdb", "a pipeline in SQL")
+        duckdb = needs("duckdb", "a SQL pipeline")
         if self._connection is None:
             self._connection = duckdb.connect()
             zone = self.spec.grid.zone if self.spec.grid is not None else None
@@ -427,7 +435,7 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
                 raise PipelineError(f"tombstones: column {column!r} of the result is {cells.type}: it must be boolean")
             results[name] = filled[name].drop_columns(column)
         if not spec.keys_of(name) and name != NO_TOPIC and (name not in spec.states or name == spec.output):
-            raise PipelineError(f"tombstones: a tombstone deletes a key, and topic {name} has no key=")
+            raise PipelineError(f"tombstones: a tombstone deletes a key, but topic {name} has no key=")
 
 
 def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:

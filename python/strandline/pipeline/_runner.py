@@ -61,8 +61,10 @@ class Runner(BaseRunner[PipelineStatus]):
         # The output topics, including those that only the results of a function name.
         self.outputs = spec.named_outputs()
         self._awaits_inputs = until is None
-        advice = f"reset(start=strandline.committed({spec.name!r})) continues after the rows that were read"
-        self.ownership = Ownership(self, FORMAT, f", so the next run would begin again: {advice}, without open windows")
+        advice = f"call reset(start=strandline.committed({spec.name!r})) to resume after the rows already read"
+        self.ownership = Ownership(
+            self, FORMAT, f", so the next run would start over: {advice} (open windows are lost)"
+        )
 
     def describe(self) -> Description:
         """Return the inputs, outputs and query. Lookup tables are read in full for each call, so they have no lag."""

@@ -56,14 +56,14 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
     """Return the fields of a `Spec` for these arguments."""
     if isinstance(window, Sessions):
         if every is not None or zone is not None:
-            sentence = "window is sessions(...): it takes neither every nor zone"
+            sentence = "window is sessions(...), which cannot be combined with every or zone"
             raise ValueError(sentence)
         return {"grid": Grid(1), "sessions": window}
     grid = grid_of(window, zone)
     if every is None:
         return {"grid": grid}
     if grid is None or not grid.is_fixed:
-        sentence = f'every is {every!r}: it needs a window of a fixed length, such as "10m", without a zone'
+        sentence = f'every is {every!r}: it requires a fixed-length window, such as "10m", without a zone'
         raise ValueError(sentence)
     if not 0 < (step := millis("every", every, is_exact=True)) <= grid.size:
         sentence = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
@@ -184,30 +184,36 @@ class Spec:
         self.job.check_name()
         has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
         for is_wrong, sentence in [
-            (not self.rows, "it needs at least one input of rows"),
+            (not self.rows, "it requires at least one rows() input"),
             (self.window == 0, "window must be at least 1 ms"),
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
             (has_margins and (self.sessions or self.overlap), "before and after need tumbling windows"),
-            (has_margins and any(it.ttl for it in self.states.values()), "ttl does not work with before and after"),
+            (
+                has_margins and any(it.ttl for it in self.states.values()),
+                "ttl cannot be combined with before and after",
+            ),
             (
                 not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(it), re.ASCII) for it in self.states),
-                "the name of a state is part of a topic's name, so it must have only letters, digits, _, . and -",
+                "a state name becomes part of a topic name, so it may contain only letters, digits, _, . and -",
             ),
-            ({*map(type, statements)} != {str}, "a query that is a dict must have an SQL statement for each result"),
+            ({*map(type, statements)} != {str}, "a query dict must contain a SQL statement for each result"),
             (
                 isinstance(self.query, dict) and self.output not in (None, *self.query),
-                f"its query is a dict, and has no statement for the output {self.output}",
+                f"its query dict has no statement for the output {self.output}",
             ),
             (self.batch_rows < 1, "batch_rows must be at least 1"),
-            (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
-            (self.output == self.state_topic, "its output must not be the topic of its state"),
+            (
+                self.output in [rows.topic for rows in self.rows.values()],
+                "its output must not be one of its rows() inputs",
+            ),
+            (self.output == self.state_topic, "its output must not be its state topic"),
             (
                 isinstance(self.key, dict) and self.output is not None and self.output not in self.key,
-                f"key is a dict of topic to columns, and lacks the output {self.output}",
+                f"the key dict has no entry for the output topic {self.output}",
             ),
             (
                 is_by_topic(self.output_schema) and self.output not in (None, *self.output_schema),
-                f"output_schema is a dict of topic to schema, and lacks the output {self.output}",
+                f"the output_schema dict has no entry for the output topic {self.output}",
             ),
             (
                 self.value_format not in (None, "json", "json-schema", "avro", "protobuf"),
@@ -217,7 +223,7 @@ class Spec:
                 is_by_topic(self.output_schema)
                 and self.sql is not None
                 and {*self.output_schema} - {*self.named_outputs()},
-                f"output_schema is a dict of topic to schema, and must name only its outputs, {self.named_outputs()}",
+                f"the output_schema dict may name only its output topics, {self.named_outputs()}",
             ),
         ]:
             if is_wrong:
@@ -356,9 +362,14 @@ class Spec:
 
     def needs_output(self) -> PipelineError:
         """Return the error for results that have no topic."""
-        return PipelineError(f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to frame")
+        return PipelineError(
+            f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to DataFrame"
+        )
 
     def needs_reset(self, problem: str) -> PipelineError:
         """Return the error for a state that cannot be continued."""
-        advice = "reset() forgets its state, and its start= decides which results are written again"
-        return PipelineError(f"pipeline {self.name!r} cannot continue, because {problem}: {advice}")
+        advice = (
+            "call reset() to discard its state and restart from the configured start position, which may write "
+            "results again"
+        )
+        return PipelineError(f"pipeline {self.name!r} cannot continue because {problem}: {advice}")

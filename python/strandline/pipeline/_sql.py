@@ -31,7 +31,7 @@ class Sql(NamedTuple):
 @lru_cache(maxsize=64)
 def parsed(text: str) -> Sql:
     """Return the facts about SQL. A mistake in its syntax is left for the first call to report."""
-    duckdb = needs("duckdb", "a pipeline in SQL")
+    duckdb = needs("duckdb", "a SQL pipeline")
     words = frozenset(word for _, word in _words(duckdb, text))
     with closing(duckdb.connect()) as connection:
         try:

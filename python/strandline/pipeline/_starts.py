@@ -104,20 +104,20 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
     def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
         has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
         return {
-            "zone was": settings.get("zone"),
-            "months in a window were": settings.get("months", 0),
-            "sessions (gap in ms, by, longest) were": settings.get("sessions"),
-            "window in ms was": settings["window"] and settings["window"] + settings.get("overlap", 0),
-            "every in ms was": settings["window"],
-            "lateness in ms was": settings["lateness"],
-            "topics of rows were": {name: it[0] for name, it in inputs.items()},
-            "time columns were": {name: times.get(name) for name in inputs} if has_window else None,
-            "margins in ms were": {name: it[2:4] for name, it in inputs.items()},
-            "partitions were": {name: it[4] or "all" for name, it in inputs.items()},
+            "zone": settings.get("zone"),
+            "window in months": settings.get("months", 0),
+            "sessions (gap in ms, by, longest)": settings.get("sessions"),
+            "window in ms": settings["window"] and settings["window"] + settings.get("overlap", 0),
+            "every in ms": settings["window"],
+            "lateness in ms": settings["lateness"],
+            "input topics": {name: it[0] for name, it in inputs.items()},
+            "time columns": {name: times.get(name) for name in inputs} if has_window else None,
+            "margins in ms": {name: it[2:4] for name, it in inputs.items()},
+            "partitions": {name: it[4] or "all" for name, it in inputs.items()},
         }
 
     old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
-    return next((f"its {name} {old[name]} and not {new[name]}" for name in new if old[name] != new[name]), None)
+    return next((f"its {name} changed from {old[name]} to {new[name]}" for name in new if old[name] != new[name]), None)
 
 
 def first_ranges(
@@ -155,5 +155,5 @@ def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, fo
         log = readers[name].bounds()
         if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
             sentence = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
-            warnings.warn(f"{sentence}, so its first windows and margins may lack rows", stacklevel=2)
+            warnings.warn(f"{sentence}, so its first windows and margins may be incomplete", stacklevel=2)
             return

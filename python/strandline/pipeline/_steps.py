@@ -68,7 +68,10 @@ class Steps:
         spec = self.spec = runner.spec
         if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets() and runner.group.is_own():
             sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
-            warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
+            warnings.warn(
+                f"{sentence}: it restarts from the configured start position and may write duplicate results",
+                stacklevel=1,
+            )
         saved = saved or {}
         failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
         state = continued(spec, runner.client, {**saved})
@@ -224,7 +227,7 @@ class Steps:
                     problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
                     if not lane.skip_margin(first):
                         raise self.spec.needs_reset(problem)
-                    LOG.warning("pipeline %r goes on without some rows of a margin: %s", self.spec.name, problem)
+                    LOG.warning("pipeline %r continues with an incomplete margin: %s", self.spec.name, problem)
                 ends[name, partition] = end
         return ends
 
@@ -280,8 +283,11 @@ class Steps:
         if was_recovering:
             self.runner.report(waiting=windows.waiting)
         if ranges and (held := windows.held_bytes) > spec.memory:
-            advice = "use shorter windows and a second pipeline on their results, set idle, or raise memory"
-            sentence = f"the open windows of pipeline {spec.name!r} take {held:,} bytes, and memory is {spec.memory:,}"
+            advice = "use shorter windows and a second pipeline on their results, set idle, or increase memory"
+            sentence = (
+                f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
+                f"{spec.memory:,}"
+            )
             raise PipelineError(f"{sentence}: {advice}{self._writers()}")
         return has_advanced
 
@@ -401,7 +407,7 @@ class Steps:
                     self.has_tried_query = False
                     self._try_query()
                     return
-                sentence = f"the query of pipeline {self.spec.name!r} cannot run on the columns that its inputs have"
+                sentence = f"the query of pipeline {self.spec.name!r} cannot run on its current input columns"
                 warnings.warn(f"{sentence}, so its next call may fail: {error}", stacklevel=1)
 
     def _table_ends(self, name: str) -> Ranges:
@@ -418,7 +424,7 @@ class Steps:
             for (name, index), (start, end) in ranges.items()
         ]
         offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
-        return f"Pipeline {self.spec.name!r} has written nothing of this step{offsets}."
+        return f"Pipeline {self.spec.name!r} wrote no output for this micro-batch{offsets}."
 
     def _writers(self) -> str:
         """Name the pipelines whose watermarks keep the windows open."""
@@ -434,7 +440,9 @@ class Steps:
         silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
         if awaited := [key for key in silent if key not in self.idleness.idle]:
             where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
-            self.runner.log_once("silent", f"waits {seconds:g} s (idle=) for rows of {where}, which keeps windows open")
+            self.runner.log_once(
+                "silent", f"is waiting {seconds:g} s (idle=) for rows from {where}, which keeps windows open"
+            )
         return bool(awaited) or has_moved
 
     def _quiet(self) -> int | None:
@@ -516,8 +524,8 @@ class Steps:
         for kind in pc.unique(kinds).to_pylist():
             at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
             name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
-            sentence = f"rejects the record at offset {offset} of {topic}-{partition} ({reason})"
-            sentence += f": it and any more are in {self.spec.rejected_topic}"
+            sentence = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
+            sentence += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:
                 sentence += self.watermarks[name].upstream.cause_of_late_rows()
             self.runner.log_once(f"{name} {kind}", sentence)

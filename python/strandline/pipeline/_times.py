@@ -33,7 +33,7 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
             if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
-                problem = f"numbers that look like times in {likely[0]} become {kind}"
+                problem = f"numbers that look like timestamps in {likely[0]} are converted to {kind}"
                 warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
     return cells.cast(kind)
 

@@ -49,9 +49,9 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
         needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
         needed += 0 if spec.sessions is None else spec.sessions.longest or spec.sessions.gap
         if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
-            sentence = f"retention.ms of topic {rows.topic} is {retention}, and a restart of pipeline"
-            advice = 'raise it, or use run(until="end") if the input is complete'
-            raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: {advice}")
+            sentence = f"retention.ms for topic {rows.topic} is {retention}, but a restart of pipeline"
+            advice = 'increase the retention, or use run(until="end") if the input is complete'
+            raise PipelineError(f"{sentence} {spec.name!r} rereads the last {needed} ms: {advice}")
 
 
 def check_tables(spec: Spec, client: Connected) -> None:
@@ -61,7 +61,7 @@ def check_tables(spec: Spec, client: Connected) -> None:
             continue
         if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
             sentence = (
-                f"retention.ms of topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
+                f"retention.ms for topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
             )
             warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
 
@@ -95,7 +95,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
     for name, table in spec.tables.items():
         if table.topic in outputs and not is_cleared and has_records(client, table.topic):
             sentence = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
-            advice = "reset(clear=True) deletes them, and a strandline.state is emptied by each reset"
+            advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
             warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=3)
     for state_topic in (it for it in client.topics() if it.endswith("-state") and it != spec.state_topic):
         # The topic may not be a pipeline's, or this client may not read it.
@@ -105,7 +105,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             state = (last_record(client.topic(state_topic)) if read else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
                 sentence = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
-                advice = "call reset(clear=True) on both, the reader first"
+                advice = "call reset(clear=True) on both, starting with the downstream pipeline"
                 warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
 
 
@@ -117,7 +117,7 @@ def _problem_of_writing(writer: StepWriter, topic: str, **options: Any) -> str |
         if error.retriable or isinstance(error, errors.ClosedError):
             raise
         return f"cannot use topic {topic} ({error})"
-    return f"lacks the permission WRITE on topic {topic}" if writer.client.topic(topic)._denies_writing() else None
+    return f"lacks WRITE permission on topic {topic}" if writer.client.topic(topic)._denies_writing() else None
 
 
 def try_rejected(writer: StepWriter) -> None:

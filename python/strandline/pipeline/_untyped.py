@@ -102,5 +102,6 @@ def advice(parts: list[Path]) -> str:
     """Return the note for the error of a query that had untyped parts."""
     names = ", ".join(map(".".join, parts[:10]))
     return (
-        f"These fields have had no value, so they have the type null: {names}. A schema= of the input gives them one."
+        f"These fields have no values yet, so their type is null: {names}. Pass schema= to the input to set their "
+        "types."
     )

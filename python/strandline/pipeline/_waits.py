@@ -36,10 +36,12 @@ def wait_of(
     topic = spec.rows[key[0]].topic
     if key in fed and (fed[key].has_time or not fed[key].is_quiet):
         names = ", ".join(sorted(map(repr, upstreams[key[0]].writers)))
-        remedy = 'it must run, with an idle= or until="end" for its last windows, or be reset()'
+        remedy = 'run that pipeline (with idle= or until="end" to close its last windows), or reset() it'
         return Wait(f"pipeline {names}, which writes {topic}: {remedy}", not fed[key].is_quiet)
     if key not in drained:
-        return Wait(f"an open transaction in {topic}-{key[1]}: its producer's transaction_timeout_ms ends it", True)
+        return Wait(
+            f"an open transaction in {topic}-{key[1]}: it is aborted after its producer's transaction_timeout_ms", True
+        )
     is_behind = max(limits.values()) > limits[key]
     remedy = 'set idle=, or use run(until="end")'
     if spec.idle is not None:

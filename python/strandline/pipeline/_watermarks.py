@@ -155,8 +155,10 @@ class Upstream:
         names = sorted(name for name, mark in self.writers.items() if mark.rows and self.column not in mark.columns)
         if not names:
             return ""
-        cause = f"pipeline {names[0]!r} writes this input in the order of its own time, which is not {self.column!r}"
-        remedy = f"give the inputs of {names[0]!r} time= with the field that {self.column!r} comes from"
+        cause = (
+            f"pipeline {names[0]!r} writes this input in the order of its own event time, which is not {self.column!r}"
+        )
+        remedy = f"set time= on the inputs of {names[0]!r} to the field that {self.column!r} comes from"
         return f"; {cause} (by default it is the record's timestamp): {remedy}"
 
     @property

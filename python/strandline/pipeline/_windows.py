@@ -330,7 +330,7 @@ class Windows:
             found, expected = sum(table.num_rows for table in lane.held), (lane.saved or {})["held"]
             if expected not in (None, found):
                 raise self.spec.needs_reset(
-                    f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, and have "
+                    f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, but have "
                     f"{found} after compaction or with this schema (the earlier schema still works)"
                 )
             lane.recovered()
@@ -340,8 +340,10 @@ class Windows:
         first, last = self._times()
         first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
-            sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows from the time {first} on"
-            raise PipelineError(f"{sentence}, too many for a query on the empty ones: start after the oldest rows")
+            sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows starting at {first}"
+            raise PipelineError(
+                f"{sentence}, too many for a query that includes empty windows: start after the oldest rows"
+            )
         return first, last
 
     def _times(self) -> tuple[int, int]:

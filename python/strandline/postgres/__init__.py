@@ -36,7 +36,7 @@ def _check_libraries(what: str) -> None:
         needs("psycopg", what)
         needs("pyarrow", what)
     except ImportError as error:
-        raise ImportError(f'{what} needs psycopg and pyarrow: pip install "strandline[postgres]"') from error
+        raise ImportError(f'{what} needs psycopg and pyarrow: pip install "psycopg[binary]" pyarrow') from error
 
 
 def _listed(names: str | Sequence[str]) -> list[str]:
@@ -170,7 +170,7 @@ class Sink(BaseJob[PipelineStatus]):
     ) -> None:
         """Check the arguments; sends no request."""
         if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
-            advice = f"export({name!r}, topic, {str(url)!r}) writes Parquet files or a Delta table there"
+            advice = f"use export({name!r}, topic, {str(url)!r}) to write Parquet files or a Delta table there"
             raise ValueError(f"sink {name!r}: {url} is no database: {advice}")
         if not table:
             raise TypeError(f"sink {name!r} needs table=, the table of the database that it writes")

@@ -51,7 +51,7 @@ class CaptureRunner(DatabaseRunner):
         """Create it; sends no request yet."""
         super().__init__(spec.name, spec.url, client, until)
         self.spec = spec
-        self.ownership = Ownership(self, FORMAT, ": after reset() it reads its tables again")
+        self.ownership = Ownership(self, FORMAT, ": call reset() to take a new snapshot of its tables")
         # Held while the status is changed, which the thread of `watch` does too.
         self.reporting = threading.RLock()
         self.report(wal_bytes=0)
@@ -140,11 +140,11 @@ class CaptureRunner(DatabaseRunner):
         publication = source.publication(db, self.name) if self.spec.publication is None else None
         for what, found in [("slot", source.slot(db, self.name)), ("publication", publication)]:
             if found is not None:
-                problem = f"the server has a {what} {self.name}, but this cluster has no state of {self.title}"
+                problem = f"the server has a {what} {self.name}, but this cluster has no state for {self.title}"
                 advice = f"choose another name. If nothing else uses the {what}, reset() drops it"
                 if what == "publication":
                     advice += f". To use it as it is, pass publication={self.name!r}"
-                raise PipelineError(f"{problem}, so it may be another cluster's: {advice}")
+                raise PipelineError(f"{problem}, so it may belong to another cluster: {advice}")
         source.check_room(db, self.spec)
 
     def measure(self, db: Connection) -> source.Slot | None:
@@ -164,15 +164,15 @@ class CaptureRunner(DatabaseRunner):
             while not done.is_set():
                 self.measure(db)
                 if (pid := one(db, _BLOCKER)) is not None:
-                    self.log_once(f"backend {pid}", f"waits for the open transaction of backend {pid}")
+                    self.log_once(f"backend {pid}", f"is waiting for the open transaction of backend {pid}")
                 done.wait(MEASURE)
 
     def left_behind(self) -> str | None:
         """Return what it means for the server that the slot has no reader."""
         if not self._has_slot:
             return None
-        effect = f"its slot {self.name} keeps all new WAL, and fills the server's disk"
-        return f"while {self.title} does not run, {effect}: run it again soon, or drop the slot with reset()"
+        effect = f"its replication slot {self.name} retains all new WAL and can fill the server's disk"
+        return f"while {self.title} is stopped, {effect}: restart it soon, or drop the slot with reset()"
 
     def saved_status(self) -> PipelineStatus:
         """Return the lag of the saved LSN, and the WAL that the slot holds."""
@@ -211,7 +211,7 @@ class CaptureRunner(DatabaseRunner):
                 self.ownership.check()
             raise
         except sqlite3.OperationalError as error:
-            advice = "it needs room for a table twice, in the folder that SQLITE_TMPDIR or TMPDIR names"
+            advice = "the directory in SQLITE_TMPDIR or TMPDIR needs free space for two copies of a table"
             raise PipelineError(f"{self.title} cannot use its temporary file ({error}): {advice}") from error
 
     def _attempt(self, db: Connection) -> None:
@@ -223,7 +223,7 @@ class CaptureRunner(DatabaseRunner):
                 self._check_unused(db)
             earlier = state.get("publication") or self.name
             if state.get("lsn") and earlier != self.spec.publication_name:
-                raise self.lost(f"its publication was {earlier} and not {self.spec.publication_name}")
+                raise self.lost(f"its publication changed from {earlier} to {self.spec.publication_name}")
             steps = Steps(self, log, state)
             try:
                 with closing(Session(steps, db)) as session:
@@ -231,8 +231,8 @@ class CaptureRunner(DatabaseRunner):
             finally:
                 # Each further attempt may fail alike, so the log names the cause.
                 if steps.began_at is not None and (monotonic() - steps.began_at) * 1000 >= limit_ms:
-                    problem = f"took longer for one transaction than the brokers allow ({limit_ms} ms)"
-                    self.log_once("overdue", f"{problem}: raise their transaction.max.timeout.ms")
+                    problem = f"exceeded the brokers' transaction timeout ({limit_ms} ms)"
+                    self.log_once("overdue", f"{problem}: increase their transaction.max.timeout.ms")
 
     def reset(self) -> None:
         """Forget the state, which stops the run that owns it, and drop the slot and its own publication."""

@@ -144,7 +144,7 @@ class Table:
 
 def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
     """Return the error for a source that cannot be captured."""
-    return PipelineError(f"capture {spec.name!r} cannot run, because {problem}")
+    return PipelineError(f"capture {spec.name!r} cannot run because {problem}")
 
 
 def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
@@ -154,7 +154,7 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
     by_oid: dict[int, Table] = {}
     for table in tables:
         if (other := by_topic.setdefault(table.topic, table)) is not table:
-            raise refusal(spec, f"tables {other.title} and {table.title} would have the same topic {table.topic}")
+            raise refusal(spec, f"tables {other.title} and {table.title} map to the same topic {table.topic}")
         for oid in table.oids:
             if (other := by_oid.setdefault(oid, table)) is not table:
                 raise refusal(
@@ -235,15 +235,15 @@ def _problem(
     alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
     key = found["key"]
     if found["kind"] not in ("r", "p"):
-        return "is no plain table"
+        return "is not a regular table"
     if found["kind"] == "p" and db.info.server_version < _ROOTS:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
     for oid, _, _, name, kind, persistence, _ in found["tree"]:
         subject = "" if oid == found["oid"] else f"has the partition {name}, which "
         if kind not in ("r", "p"):
-            return f"{subject}is no plain table"
+            return f"{subject}is not a regular table"
         if persistence != "p":
-            return f"{subject}is not logged: run ALTER TABLE {name} SET LOGGED"
+            return f"{subject}is unlogged: run ALTER TABLE {name} SET LOGGED"
     if spec.publication is None and not found["is_owned"]:
         advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
         return f"belongs to another role: {advice}"
@@ -274,24 +274,27 @@ def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
     entries = [it for it in found["entries"] if it[2] is not None]
     if not entries:
-        return f"lacks table {name}: run {alter} ADD TABLE {name}"
+        return f"does not include table {name}: run {alter} ADD TABLE {name}"
     by_root = found["publication"]["pubviaroot"]
     for oid, published, _, is_limited in entries:
         if by_root and oid != found["oid"]:
-            return f"has the changes of {name} under the name {published}: name that table in tables="
+            return f"publishes changes to {name} under the name {published}: name that table in tables="
         if is_limited:
             statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
-            return f"has only some rows or columns of {published}: name another publication, or run {statements}"
+            return f"publishes only some rows or columns of {published}: name another publication, or run {statements}"
     if found["kind"] == "p" and not by_root:
         statement = f"{alter} SET (publish_via_partition_root = true)"
-        return f"has the changes of {name} under the names of its partitions: run {statement}"
+        return f"publishes changes to {name} under the names of its partitions: run {statement}"
     return None
 
 
 def _unreadable(db: Connection, found: dict[str, Any]) -> str | None:
     role = quoted(db.info.user)
     if not found["is_readable"]:
-        return f"may not be read by its role: run GRANT SELECT ON {quoted(found['schema'], found['name'])} TO {role}"
+        return (
+            f"is not readable by the capture's role: run GRANT SELECT ON {quoted(found['schema'], found['name'])} "
+            f"TO {role}"
+        )
     if found["hides_rows"]:
-        return f"has policies that hide rows from its role: run ALTER ROLE {role} BYPASSRLS"
+        return f"has row security policies that hide rows from the capture's role: run ALTER ROLE {role} BYPASSRLS"
     return None

@@ -97,7 +97,7 @@ class Decoder:
                     old, new = replication.rows(message)
                     if old is None and kind != _INSERT:
                         raise self._steps.runner.lost(
-                            f"table {changes.table.title} was changed without REPLICA IDENTITY FULL"
+                            f"table {changes.table.title} was modified without REPLICA IDENTITY FULL"
                         )
                     changes.add(old, new, self.origin)
                     # A null takes one byte of a message, but its name in the event.
@@ -179,8 +179,8 @@ class Decoder:
         else:
             read.review(table, is_doubtful=is_doubtful)
             if not has_whole_rows:
-                problem = f"finds changes of table {table.title} without REPLICA IDENTITY FULL"
-                self._steps.runner.log_once(problem, f"{problem}, so it writes only their result")
+                problem = f"found changes to table {table.title} without REPLICA IDENTITY FULL"
+                self._steps.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
             if not is_usable or self._steps.tables[table.title]["spelling"] not in (None, spelling):
                 read.hold()
             if self._skips(table, lsn):
@@ -200,7 +200,7 @@ class Decoder:
             found = None
         described = found or catalog.describe(self._db, spec, table.given)
         if described.title != table.title:
-            raise self._steps.runner.lost(f"table {table.title} was replaced by another one")
+            raise self._steps.runner.lost(f"table {table.title} was replaced by a different table")
         return described, found is None
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:

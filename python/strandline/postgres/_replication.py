@@ -35,7 +35,7 @@ Row = list[bytes | None]
 
 def _error(result: Any) -> psycopg.Error:
     if result is None or result.status != ExecStatus.FATAL_ERROR or not result.error_field(ord("C")):
-        return psycopg.OperationalError("the server has ended the connection")
+        return psycopg.OperationalError("the server closed the connection")
     return psycopg.errors.error_from_result(result)
 
 

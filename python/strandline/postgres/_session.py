@@ -94,11 +94,13 @@ class Session:
     def _check_slot(self) -> None:
         slot = self.runner.measure(self.db)
         if slot is None or not slot.is_here:
-            raise self.runner.lost(f"the database has no slot {self.name}")
+            raise self.runner.lost(f"the database has no replication slot {self.name}")
         if slot.is_lost:
             raise self.runner.lost(f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)")
         if slot.confirmed is None or slot.confirmed > self.steps.lsn:
-            raise self.runner.lost(f"slot {self.name} is ahead of its state, so changes are missing from its topics")
+            raise self.runner.lost(
+                f"slot {self.name} is ahead of the capture's checkpoint, so changes are missing from its topics"
+            )
         if slot.current < self.steps.lsn:
             raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
 
@@ -185,13 +187,13 @@ class Session:
             it.name for it in columns_of(table.shape, "unsent") if table.chosen is None or it.name in table.chosen
         ]
         if unsent:
-            sentence = f"leaves out {', '.join(unsent)} of {table.title}"
+            sentence = f"omits {', '.join(unsent)} of {table.title}"
             reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
             log_once(sentence, f"{sentence}, because {reason}")
         if table.children:
             captured = {it.oid for it in self.tables.values()}
             if children := [name for oid, name in table.children.items() if oid not in captured]:
-                sentence = f"leaves out the rows of {', '.join(children)}, which inherit from {table.title}"
+                sentence = f"omits the rows of {', '.join(children)}, which inherit from {table.title}"
                 log_once(sentence, f"{sentence}: add these child tables to tables=")
 
     def _has_same_topic(self, table: Table) -> bool:

@@ -49,7 +49,7 @@ def check_server(db: Connection, spec: CaptureSpec) -> None:
     if level != "logical":
         raise refusal(spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server")
     if not replicates:
-        raise refusal(spec, f"its role may not replicate: run ALTER ROLE {role} REPLICATION")
+        raise refusal(spec, f"its role lacks the REPLICATION attribute: run ALTER ROLE {role} REPLICATION")
     if is_standby:
         raise refusal(spec, "the server is a standby: connect to the primary")
 
@@ -58,10 +58,10 @@ def check_room(db: Connection, spec: CaptureSpec) -> None:
     """Refuse to begin if the publication or the slot could not be created."""
     if spec.publication is None and not one(db, "SELECT has_database_privilege(current_database(), 'CREATE')"):
         statement = f"GRANT CREATE ON DATABASE {quoted(db.info.dbname)} TO {quoted(db.info.user)}"
-        advice = f"run {statement}, or name one that exists with publication="
-        raise refusal(spec, f"its role may not create a publication: {advice}")
+        advice = f"run {statement}, or select an existing publication with publication="
+        raise refusal(spec, f"its role is not allowed to create a publication: {advice}")
     if one(db, "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots") < 1:
-        raise refusal(spec, "it needs a free replication slot: raise max_replication_slots, and restart the server")
+        raise refusal(spec, "no replication slot is free: increase max_replication_slots and restart the server")
 
 
 def publication(db: Connection, name: str) -> dict[str, Any] | None:
@@ -83,7 +83,7 @@ def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) 
         raise refusal(spec, f"the database has no publication {name}: run {statement}")
     if not has_all_changes(options):
         statement = f"ALTER PUBLICATION {quoted(name)} SET (publish = 'insert, update, delete, truncate')"
-        raise refusal(spec, f"publication {name} lacks a kind of change: run {statement}")
+        raise refusal(spec, f"publication {name} does not publish all operations: run {statement}")
     for table in tables:
         if table.unpublished is not None:
             raise refusal(spec, f"publication {name} {table.unpublished}")

@@ -34,7 +34,7 @@ class SinkSpec:
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
         problems = [
-            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
+            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a valid topic name"),
             (
                 self.value_format not in ("auto", "json", "schema", "debezium"),
                 f'value_format is {self.value_format!r}: it must be "auto", "json", "schema" or "debezium"',
@@ -46,7 +46,7 @@ class SinkSpec:
             (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
             (self.batch_rows < 1, "batch_rows must be at least 1"),
             (self.columns == {}, "columns must name at least one column"),
-            (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must have each column of key"),
+            (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must include every key column"),
         ]
         _refuse(f"sink {self.name!r}", problems)
 
@@ -70,7 +70,7 @@ class CaptureSpec:
         problems = [
             (
                 not re.fullmatch(r"[a-z0-9_]{1,63}", self.name),
-                "its name is that of a replication slot, so it must have 1 to 63 of the characters a-z, 0-9 and _",
+                "its name is used for a replication slot, so it must consist of 1 to 63 characters from a-z, 0-9 and _",
             ),
             (not self.tables, "tables must name at least one table"),
             (self.publication == "", "publication must be the name of a publication, or None"),

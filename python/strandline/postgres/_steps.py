@@ -49,10 +49,10 @@ class Steps:
             key = records["key"].cast(pa.binary())[refused.row].as_py().decode(errors="replace")
             problem = f"was refused: {error}"
             if isinstance(error, errors.MessageTooLargeError):
-                advice = f"raise max_request_size of the client, and max.message.bytes of topic {table.topic}"
+                advice = f"increase the client's max_request_size and max.message.bytes for topic {table.topic}"
                 problem = f"is too large: {advice}"
             event = f"the event for key {key:.200} of table {table.title}"
-            raise PipelineError(f"{runner.title} has stopped, because {event} {problem}") from error
+            raise PipelineError(f"{runner.title} stopped because {event} {problem}") from error
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
         self._count += records.num_rows
@@ -91,7 +91,7 @@ class Steps:
         """Note the shape of a table if its rows are the same with it, and return whether they are."""
         saved = self.tables[table.title]
         if saved["oid"] != table.oid:
-            raise self.runner.lost(f"table {table.title} was replaced by another one")
+            raise self.runner.lost(f"table {table.title} was replaced by a different table")
         if saved["key"] != table.key:
             raise self.runner.lost(f"the primary key of table {table.title} has changed")
         if not table.has_rows_of(saved["shape"]):

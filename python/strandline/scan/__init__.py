@@ -145,8 +145,8 @@ class Scan:
         """
         if self._native.most is not None or self._native.end_time is not None:
             raise ValueError(
-                f"this scan of {self.topic} has a limit or ends at a time, so a scan that starts at its end would skip "
-                "records: end it at offsets, or at 'latest'"
+                f"this scan of {self.topic} has a limit or ends at a time, so resuming from its end would skip "
+                "records: set end to offsets or 'latest'"
             )
         return self._native.positions
 
@@ -355,7 +355,7 @@ class Scan:
         dataset = DuckDataset(reading.for_queries(self._native))
         if alike := next(alike_names(dataset.schema), None):
             warnings.warn(
-                f"DuckDB ignores case, so {alike[1]} means the column {alike[0]}: rename or drop one", stacklevel=2
+                f"DuckDB ignores case, so {alike[1]} refers to the column {alike[0]}: rename or drop one", stacklevel=2
             )
         relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
         return relation
@@ -744,10 +744,9 @@ def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
     reported = ", ".join(f"{name} ({count:,} record{'' if count == 1 else 's'})" for name, count in fields[:10])
     more = f" and {len(fields) - 10:,} more" if len(fields) > 10 else ""
     warnings.warn(
-        f"records of {topic} have fields without a column, because the columns were inferred from other records: "
-        f"{reported}"
-        f"{more}; give a schema that has them, or read all at once (to_pyarrow, to_polars, to_pandas). "
-        "With a registry, a new stream has the fields of the latest version",
+        f"records in {topic} contain fields that are missing from the inferred schema: {reported}{more}; pass a "
+        "schema that includes them, or read everything in one call (to_pyarrow, to_polars, to_pandas). With a "
+        "schema registry, a new stream uses the latest schema version",
         stacklevel=3,
     )
 

@@ -20,7 +20,7 @@ def counted(rows: SupportsIndex) -> int:
     """Check a number of rows."""
     number = operator.index(rows)
     if number < 0:
-        raise ValueError(f"rows is {number}: it must be at least 0; head() has the first rows, and tail() the last")
+        raise ValueError(f"rows is {number}: it must be at least 0; head() returns the first rows, and tail() the last")
     return number
 
 

@@ -126,7 +126,10 @@ def _convertible(column: pa.Table, options: dict[str, Any]) -> pa.Table:
     except (ValueError, OverflowError) as error:
         if not has(column.schema.types[0], _is_time):
             raise
-        warnings.warn(f"column {column.column_names[0]!r} has its dates and times as text: {error}", stacklevel=4)
+        warnings.warn(
+            f"column {column.column_names[0]!r} contains dates or times that were converted to text: {error}",
+            stacklevel=4,
+        )
         return replaced(column, _is_time, text)
     return column
 

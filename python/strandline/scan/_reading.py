@@ -76,8 +76,8 @@ def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
     for batch in reader:
         if reader.has_lost_values:
             raise ValueError(
-                f"a value of topic {scan.topic} does not fit the type that was inferred from other records, and the "
-                "scan is too large to check in advance: give a schema with a type for all values"
+                f"a value in topic {scan.topic} does not match the type inferred from other records, and the scan "
+                "is too large to check in advance: pass a schema that covers all values"
             )
         yield batch
 

@@ -45,13 +45,16 @@ class _Request:
                 self.options[name] = str(convert.either(**given))
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(
-                f"{unknown[0]} is no option: they are {', '.join(_OPTIONS)}. Spark shows options in plans and logs, "
-                "so settings of the client belong in a properties file, whose path is the option config"
+                f"unknown option {unknown[0]}: expected one of {', '.join(_OPTIONS)}. Spark shows options in plans "
+                "and logs, so put client settings in a properties file and pass its path as the config option"
             )
         if re.search(r"://[^/]*@", self.options.get("schema_registry", "")):
-            raise ValueError("schema_registry has a password, which Spark would show: put it into the file config")
+            raise ValueError(
+                "schema_registry contains a password, which Spark would expose: move it to the file named by the "
+                "config option"
+            )
         if "topic" not in self.options:
-            raise ValueError('there is no topic: name it with .option("topic", NAME) or .load(NAME)')
+            raise ValueError('no topic specified: use .option("topic", NAME) or .load(NAME)')
 
     @property
     def topic(self) -> sl.Topic:
@@ -124,8 +127,8 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
         is_cut = any(scan.ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
         if is_cut or start["topic_id"] != scan._native.state()["topic_id"]:
             raise ValueError(
-                f"topic {scan.topic} lacks the offsets of the checkpoint, because it was created again or restored: "
-                "start the query with a new checkpoint"
+                f"topic {scan.topic} does not contain the checkpointed offsets because it was recreated or "
+                "restored: start the query with a new checkpoint"
             )
         return self.request.partitions(scan)
 
@@ -154,5 +157,5 @@ class TopicDataSource(DataSource):  # type: ignore[misc]
         """Return the reader of `spark.readStream`."""
         request = _Request(self.options)
         if "end" in request.options:
-            raise ValueError("a stream has no end: leave out this option, or use spark.read")
+            raise ValueError("a stream has no end: remove this option, or use spark.read")
         return _StreamReader(request, schema)

@@ -42,9 +42,7 @@ pub fn config_resource(
         (None, Some(group), None, false) => Ok(Resource::Group(group)),
         (None, None, Some(broker), false) => Ok(Resource::Broker(Some(broker))),
         (None, None, None, true) => Ok(Resource::Broker(None)),
-        _ => Err(PyTypeError::new_err(
-            "name whose configs: topic=NAME, group_id=ID, broker=ID or all_brokers=True, one of them",
-        )),
+        _ => Err(PyTypeError::new_err("specify exactly one of topic=NAME, group_id=ID, broker=ID or all_brokers=True")),
     }
 }
 
@@ -147,7 +145,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Ve
         )));
     }
     if matches!(value.get_type().name()?.to_str()?, "datetime64" | "timedelta64") {
-        warn(value.py(), c"a time of numpy is sent as 8 bytes without its unit: write str(time), or time.tobytes()")?;
+        warn(value.py(), c"a numpy time value is sent as 8 bytes without its unit: use str(time) or time.tobytes()")?;
     }
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
 }
@@ -188,7 +186,7 @@ pub fn configs(
         all.push((name, value));
     };
     for (name, value) in config.into_iter().flatten() {
-        let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("the keys of config must be str"))?;
+        let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
         let name = name.to_str()?.to_owned();
         if !value.is_none() && !is_provider(&name) {
             set(name.clone(), config_value(&name, &value)?);
@@ -218,7 +216,9 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     }
     if let Ok(seconds) = value.call_method0("total_seconds").and_then(|seconds| seconds.extract::<f64>()) {
         return units::in_unit_of(name, seconds * 1e3).ok_or_else(|| {
-            PyTypeError::new_err(format!("{name} is a timedelta: it is not a time, so it must be a number or text"))
+            PyTypeError::new_err(format!(
+                "{name} is a timedelta, but this setting is not a duration: pass a number or a string"
+            ))
         });
     }
     if let Ok(class) = value.cast::<PyType>() {
@@ -226,7 +226,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     }
     if kinds::is_path(value)? {
         let path = kinds::path(name, value)?.into_os_string().into_string();
-        return path.map_err(|_| kinds::refused(name, value, "a path in UTF-8"));
+        return path.map_err(|_| kinds::refused(name, value, "a valid UTF-8 path"));
     }
     if value.is_instance_of::<PyList>() || value.is_instance_of::<PyTuple>() {
         let parts: Vec<_> = value.try_iter()?.map(|part| config_value(name, &part?)).collect::<PyResult<_>>()?;
@@ -248,7 +248,9 @@ pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
         Ok(timeout) => Ok(Some(timeout)),
         // Longer than any interpreter runs.
         Err(_) if seconds > 0.0 => Ok(None),
-        Err(_) => Err(errors::invalid(format!("timeout is {seconds}: it must be seconds, or None to wait for ever"))),
+        Err(_) => Err(errors::invalid(format!(
+            "timeout is {seconds}: it must be a number of seconds, or None to wait indefinitely"
+        ))),
     }
 }
 
@@ -272,14 +274,17 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let class = module.getattr("datetime")?;
     let refused = || {
         let takes =
-            "an int (milliseconds since 1970), a datetime, a date, or text in ISO 8601 such as '2026-01-31T12:00'";
+            "an int (milliseconds since 1970), a datetime, a date, or an ISO 8601 string such as '2026-01-31T12:00'";
         kinds::refused("timestamp", value, takes)
     };
     let moment = if let Ok(text) = value.cast::<PyString>() {
         let digits = text.to_str()?;
         if let Ok(number) = digits.parse() {
             if digits.len() == 8 && (19_000_101..21_000_101).contains(&number) {
-                warn(py, c"a timestamp of 8 digits is read as milliseconds, in 1970: write a date as '2023-11-14'")?;
+                warn(
+                    py,
+                    c"an 8-digit timestamp is read as milliseconds and falls in 1970: write dates as '2023-11-14'",
+                )?;
             }
             return millis(py, number);
         }
@@ -332,11 +337,12 @@ pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
         None | Some((_, 1_000)) => {}
         Some((_, 1)) => warn(
             py,
-            c"a timestamp of 10 digits is read as milliseconds, in 1970: multiply seconds by 1000, or pass a datetime",
+            c"a 10-digit timestamp is read as milliseconds and falls in 1970: multiply seconds by 1000, or pass a \
+                 datetime",
         )?,
         Some(_) => warn(
             py,
-            c"a timestamp of 16 or 19 digits is read as milliseconds: divide microseconds by 1000, or pass a datetime",
+            c"a 16- or 19-digit timestamp is read as milliseconds: divide microseconds by 1000, or pass a datetime",
         )?,
     }
     Ok(number)

@@ -212,12 +212,12 @@ pub fn started(mut sentence: String, error: &StartError) -> PyErr {
 fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
     match error {
         StartError::Bind { source, .. } if source.kind() == ErrorKind::AddrInUse => {
-            Some(". If a cluster that this process started before uses it, close() that one first")
+            Some(". If another cluster in this process is using the address, close() it first")
         }
         StartError::Open(OpenError::Log(StorageError::Locked { holder, .. }))
             if *holder == std::process::id().to_string() =>
         {
-            Some(". That is a cluster which this process started before: close() it first")
+            Some(". It is held by another cluster in this process: close() it first")
         }
         _ => None,
     }

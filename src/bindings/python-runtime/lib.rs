@@ -301,7 +301,7 @@ pub fn apart<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> PyRes
 pub fn join<T: Send>(py: Python<'_>, work: &mut Apart<T>) -> PyResult<T> {
     wait(py, work)?.map_err(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
-        Err(_) => PyRuntimeError::new_err("the interpreter ends"),
+        Err(_) => PyRuntimeError::new_err("the interpreter is shutting down"),
     })
 }
 

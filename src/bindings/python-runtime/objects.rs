@@ -61,7 +61,7 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
                 DataType::Time64(TimeUnit::Nanosecond) => {
                     let nanos = array.as_primitive::<Time64NanosecondType>().value(row);
                     if nanos % 1000 != 0 {
-                        warn(py, "a time of day has nanoseconds, which decode() leaves out: a scan returns them")?;
+                        warn(py, "decode() drops the nanoseconds from a time of day: use a scan to keep them")?;
                     }
                     nanos / 1000
                 }
@@ -123,7 +123,7 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
             }
             Ok(dict.into_any())
         }
-        other => Err(PyValueError::new_err(format!("{other} has no Python object"))),
+        other => Err(PyValueError::new_err(format!("{other} cannot be converted to a Python object"))),
     }
 }
 
@@ -165,7 +165,8 @@ fn pandas_for(py: Python<'_>, nanos: i64) -> PyResult<Option<Bound<'_, PyModule>
     }
     match py.import("pandas") {
         Err(error) if error.is_instance_of::<PyImportError>(py) => {
-            warn(py, "a time has nanoseconds, which decode() leaves out: install pandas, or use a scan").map(|()| None)
+            warn(py, "decode() drops the nanoseconds from a time value: install pandas or use a scan to keep them")
+                .map(|()| None)
         }
         pandas => pandas.map(Some),
     }

@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 pub fn one_of<T>((name, value): (&str, Option<T>), (other, older): (&str, Option<T>)) -> PyResult<Option<T>> {
     if value.is_some() && older.is_some() {
         return Err(PyTypeError::new_err(format!(
-            "{name} and {other} are two names of one argument: give only {name}"
+            "{name} and {other} are aliases for the same argument: pass only {name}"
         )));
     }
     Ok(value.or(older))

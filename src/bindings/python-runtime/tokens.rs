@@ -64,7 +64,7 @@ impl TokenSource for Provider {
             // The function may take long, and waits for the GIL.
             let asking = tokio::task::spawn_blocking(move || {
                 let ask = |py: Python<'_>| ask(provider.bind(py)).map_err(|error| error.to_string());
-                Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is ending".to_owned()))
+                Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
             });
             let token = asking.await.unwrap_or_else(|error| Err(error.to_string()));
             token.map_err(|cause| TokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))

@@ -81,8 +81,8 @@ pub fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
     }
     let kind = data.get_type().name()?;
     Err(PyTypeError::new_err(format!(
-        "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as tables of pyarrow, frames \
-         of polars and pandas, relations of DuckDB and scans do, or be a list of dicts"
+        "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \
+         and pandas DataFrames, DuckDB relations and scans do, or be a list of dicts"
     )))
 }
 

@@ -34,8 +34,8 @@ pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> Py
 pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
     let sentence = |name| {
         format!(
-            "column {name} had no value when the types were inferred, so it is text, and a number in it becomes text \
-             too: give a schema with its type"
+            "column {name} had no values during type inference, so it is read as text, including any numbers: pass a \
+             schema that declares its type"
         )
     };
     source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())

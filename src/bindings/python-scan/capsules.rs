@@ -40,7 +40,7 @@ pub(crate) fn batch(data: &Bound<'_, PyAny>) -> PyResult<Result<RecordBatch, Arr
     let array = unsafe { FFI_ArrowArray::from_raw(array.pointer_checked(Some(ARRAY))?.cast().as_ptr()) };
     let layout = schema(&layout)?;
     if array.is_released() {
-        return Ok(Err(ArrowError::CDataInterface("its array was released before".to_owned())));
+        return Ok(Err(ArrowError::CDataInterface("its array was already released".to_owned())));
     }
     // SAFETY: both come from one call of `__arrow_c_array__`, so the array is laid out as the schema says.
     Ok(Schema::try_from(layout).and_then(|schema| unsafe { import(array, layout, Arc::new(schema)) }))
@@ -60,7 +60,7 @@ pub(crate) fn batches(data: &Bound<'_, PyAny>) -> PyResult<Result<Batches, Arrow
 #[allow(unsafe_code)]
 fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<Batches, ArrowError> {
     let (Some(_), Some(get_schema), Some(get_next)) = (stream.release(), stream.get_schema(), stream.get_next()) else {
-        return Err(ArrowError::CDataInterface("its stream was released before".to_owned()));
+        return Err(ArrowError::CDataInterface("its stream was already released".to_owned()));
     };
     let mut layout = FFI_ArrowSchema::empty();
     // SAFETY: the stream is not released, and the function is its own.

@@ -29,7 +29,7 @@ fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
     let mut text = Vec::new();
     for batch in batches {
         let objects = Objects::new(batch.schema_ref().fields(), batch.columns(), format);
-        let objects = objects.ok_or("a column has a type that JSON lacks: cast it to text or a number")?;
+        let objects = objects.ok_or("a column has a type that JSON does not support: cast it to text or a number")?;
         for row in 0..batch.num_rows() {
             text.clear();
             objects.write(row, &mut text)?;

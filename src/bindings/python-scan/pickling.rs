@@ -191,7 +191,7 @@ fn arrow(error: ArrowError) -> PyErr {
 }
 
 fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<T> {
-    let missing = || PyValueError::new_err(format!("this is not a pickled scan: it lacks {name}"));
+    let missing = || PyValueError::new_err(format!("this is not a pickled scan: {name} is missing"));
     let value = dict.get_item(name)?.ok_or_else(missing)?;
     value.extract().map_err(Into::into)
 }

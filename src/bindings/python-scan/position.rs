@@ -58,8 +58,8 @@ pub fn parse(
         let seconds = kinds::seconds(what, given)?;
         if seconds < 0.0 {
             return Err(PyValueError::new_err(format!(
-                "{what} is a timedelta of {seconds} s, which may be in the past or in the future: a positive one counts \
-                 back from now, and a datetime can be in the future"
+                "{what} is a timedelta of {seconds} s, which is ambiguous: pass a positive timedelta to count back \
+                 from now, or a datetime for a future time"
             )));
         }
         return Ok(Position::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
@@ -106,8 +106,8 @@ fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
         ("earliest", _) => Ok(Some(Position::Earliest)),
         ("latest", _) => Ok(Some(Position::Latest)),
         (_, Ok(number)) if number < LEAST_MILLIS => Err(PyValueError::new_err(format!(
-            "{what} is the text '{text}', which may be an offset or a time: write {what}={number} for the offset, or a \
-             time such as '2013-01-31'"
+            "{what} is the text '{text}', which could be an offset or a time: use {what}={number} for the offset, or \
+             a time such as '2013-01-31'"
         ))),
         _ => Ok(Position::ago(text, now)),
     }
@@ -120,11 +120,11 @@ fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
     }
     match given.extract::<Offset>() {
         Ok(offset) if offset < 0 => Err(wrong(&format!(
-            "an offset is at least 0, and does not count from the end; tail({}) has the last records",
+            "offsets cannot be negative; use tail({}) to read the last records",
             offset.unsigned_abs()
         ))),
         Ok(offset) => Ok(offset),
-        Err(_) => Err(wrong("an offset has at most 63 bits")),
+        Err(_) => Err(wrong("an offset must fit in 63 bits")),
     }
 }
 
@@ -230,8 +230,8 @@ pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: 
     let ahead = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
     let ahead = ahead.map(|bound| {
         format!(
-            "start is offset {} of {}-{}, which ends at {}: none of its present records is read. If the topic was \
-             created again, the offsets are those of the old one: start at 'earliest'",
+            "start is offset {} of {}-{}, which ends at {}: all existing records are skipped. If the topic was \
+             recreated, the offsets belong to the old topic: start at 'earliest'",
             start(bound.partition),
             scan.topic(),
             bound.partition,
@@ -252,7 +252,7 @@ pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, 
         let wanted = offsets.get(&range.partition).filter(|wanted| **wanted < range.start)?;
         Some(format!(
             "retention or DeleteRecords deleted records {wanted} to {} of {}-{} before {reader} read them: the scan \
-             starts after them; a larger retention.ms keeps records longer",
+             starts after them; increase retention.ms to keep records longer",
             range.start,
             scan.topic(),
             range.partition

@@ -248,8 +248,9 @@ pub(crate) fn fix<'py>(
     source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
     if scan.may_lack_rows() {
         let sentence = format!(
-            "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` may \
-             be anywhere, and the topic is too large to search by default; read_to_end=True reads it to its end"
+            "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` \
+             may be anywhere, and the topic is too large to search by default; pass read_to_end=True to read the \
+             whole topic"
         );
         source::warn(py, &[sentence])?;
     }
@@ -590,8 +591,7 @@ impl NativeScan {
         let views = runtime::wait(py, admin.describe_topics(&[topic.to_owned()]))?.map_err(errors::client)?;
         for (_, view) in views {
             if ![id, Uuid::ZERO].contains(&view.map_err(errors::client)?.id) && !id.is_zero() {
-                let sentence =
-                    format!("topic {topic} was created again since the scan, so its offsets are not committed");
+                let sentence = format!("topic {topic} was recreated after the scan, so its offsets are not committed");
                 return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_ID, sentence));
             }
         }
@@ -611,7 +611,7 @@ impl NativeScan {
         runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(|error| match error.code() {
             Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) => errors::coded(
                 code,
-                format!("group {group} has active members: a scan commits only for a group without"),
+                format!("group {group} has active members: stop them before committing a scan's offsets"),
             ),
             _ => errors::client(error),
         })

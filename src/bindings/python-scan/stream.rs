@@ -74,10 +74,9 @@ impl Inner {
     fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<Follow>> {
         self.check_open()?;
         handlers::end_interrupted_waits(py);
-        self.follow
-            .clone()
-            .try_lock_owned()
-            .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
+        self.follow.clone().try_lock_owned().map_err(|_| {
+            errors::invalid("another thread is reading this stream: only one thread can read a stream at a time")
+        })
     }
 
     /// Returns the result of [`Follow::next`]; `None` if the stream is closed meanwhile.
@@ -205,22 +204,25 @@ pub fn make<'py>(
     let isolation = given.isolation.to_owned();
     if let (false, Some(group)) = (all, following.group_id) {
         let sentence = format!(
-            "partitions and group_id cannot be used together, because group {group:?} assigns the \
-                                partitions: leave out one of them"
+            "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
+             one of them"
         );
         return Err(PyValueError::new_err(sentence));
     }
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
     if has_callbacks && following.group_id.is_none() {
-        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost need a group: give the stream a group_id"));
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
     }
     if let Some(wrong) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
-        return Err(PyTypeError::new_err(format!("a callback is {wrong:?}: it must be a function of the partitions")));
+        return Err(PyTypeError::new_err(format!(
+            "a callback is {wrong:?}: it must be a function that accepts the partitions"
+        )));
     }
     let max_wait = match following.max_wait {
         None => MAX_WAIT,
-        Some(seconds) => Duration::try_from_secs_f64(seconds)
-            .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
+        Some(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| {
+            PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
+        })?,
     };
     let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
     let mut parts: ScanParts = scan.parts();

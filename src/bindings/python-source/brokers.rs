@@ -104,7 +104,9 @@ impl Brokers {
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
         stopped?;
-        deleted.map_err(|error| error.to_string())?.map_err(|error| format!("the temporary data dir stays: {error}"))
+        deleted
+            .map_err(|error| error.to_string())?
+            .map_err(|error| format!("could not remove the temporary data directory: {error}"))
     }
 
     /// Returns the brokers and the temporary data dir to close, on the first call only.
@@ -120,7 +122,7 @@ impl Close for Brokers {
         Box::pin(async move {
             let Some((local, temporary)) = taken else { return };
             if let Err(error) = Brokers::stop(local, temporary).await {
-                tracing::error!("closing the cluster: {error}");
+                tracing::error!("could not close the cluster: {error}");
             }
         })
     }

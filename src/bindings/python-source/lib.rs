@@ -152,9 +152,8 @@ impl Source {
                 kinds::refused("bootstrap_servers", given, "'host:port', a list of those, or a dict of settings")
             })?,
             None => servers.into_iter().next_back().map(|(_, servers)| servers).ok_or_else(|| {
-                let must =
-                    "name the brokers of the cluster, as in connect(\"host:9092\"), or bootstrap.servers in config";
-                errors::invalid(format!("there are no bootstrap_servers: {must}"))
+                let must = "pass a broker address, as in connect(\"host:9092\"), or set bootstrap.servers in config";
+                errors::invalid(format!("bootstrap_servers is missing: {must}"))
             })?,
         };
         of_registry.extend(services);
@@ -258,7 +257,7 @@ impl Source {
         warn(py, &given.notices)?;
         if self.registry.is_none() && !given.registry.is_empty() {
             let sentence =
-                "the schema registry has no effect on a single client: name it in connect(schema_registry=...)";
+                "the schema registry has no effect on a single client: set it with connect(schema_registry=...)";
             warn(py, &[sentence.to_owned()])?;
         }
         warn(py, &notices)?;
@@ -310,8 +309,8 @@ impl Drop for Source {
 
 /// Returns the exception for a client without a schema registry.
 pub fn no_registry() -> PyErr {
-    let sentence = "this needs a schema registry: connect(..., schema_registry=\"http://host:8081\"), or \
-                    Cluster(schema_registry=True)";
+    let sentence = "this operation needs a schema registry: use connect(..., schema_registry=\"http://host:8081\"), or \
+         Cluster(schema_registry=True)";
     errors::invalid(sentence)
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn adopted(
 }
 
 fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
-    let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("the keys of config must be str"))?;
+    let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
     let name = name.to_str()?.replace('_', ".");
     if value.is_none() || is_provider(&name) {
         return Ok(());
@@ -46,9 +46,10 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
         return Ok(());
     }
     if name.ends_with("serializer") && value.is_callable() {
-        let does = if name.ends_with("deserializer") { "messages have bytes" } else { "send takes bytes or str" };
+        let does =
+            if name.ends_with("deserializer") { "messages contain raw bytes" } else { "send() accepts bytes or str" };
         return Err(errors::invalid(format!(
-            "{} is a function: {does} here, so call it yourself",
+            "{} is a function, which is not supported: {does}, so call it yourself",
             name.replace('.', "_")
         )));
     }

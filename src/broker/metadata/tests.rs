@@ -93,7 +93,7 @@ fn a_bad_topic_request_is_refused_with_a_reason() {
     let configs = Configs::from([("retention.bytes".to_owned(), "-5".to_owned())]);
     let (code, sentence) = refusal(&image, &CreateTopic { configs, ..new_topic("t") });
     assert_eq!(code, ErrorCode::INVALID_CONFIG);
-    assert!(sentence.contains("retention.bytes of topic \"t\" is -5"), "{sentence}");
+    assert!(sentence.contains("retention.bytes for topic \"t\" is -5"), "{sentence}");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
     let records = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "5")).unwrap();
     assert_eq!(records.len(), 1);
     let refusal = plan::alter_configs(&image, &broker(), topic, set("retention.ms", "-5")).unwrap_err();
-    assert!(refusal.message.contains("retention.ms of topic"), "{refusal}");
+    assert!(refusal.message.contains("retention.ms for topic"), "{refusal}");
 }
 
 #[test]

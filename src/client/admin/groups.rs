@@ -203,7 +203,7 @@ impl Admin {
         }
         // The commit names no member, which only an empty group allows.
         if let Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) = error.code() {
-            let cause = "it has members: stop them before moving the group";
+            let cause = "it has members: stop them before changing the group's offsets";
             return Err(ClientError::with_message(code, format!("set the offsets of group {group}"), Some(cause)));
         }
         Err(error)

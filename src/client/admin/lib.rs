@@ -209,5 +209,5 @@ fn outcome<T>(code: ErrorCode, message: Option<&Str>, context: impl FnOnce() -> 
 
 /// Returns the error for an item that the response lacks.
 fn unanswered(context: String) -> ClientError {
-    ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not answer"))
+    ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not respond"))
 }

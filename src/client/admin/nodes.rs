@@ -23,7 +23,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// Why a vote stays while other voters are down.
-const NO_MAJORITY: &str = "too few of the other voters run: start them first";
+const NO_MAJORITY: &str = "too few of the other voters are running: start them first";
 
 /// What happens to the vote of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,9 +39,9 @@ impl Vote {
     pub(super) fn note(&self, id: NodeId) -> String {
         match self {
             Vote::Removed(voters) => {
-                format!("node {id} loses its vote in the metadata quorum: the voters are then {voters:?}")
+                format!("node {id} leaves the metadata quorum: the remaining voters are {voters:?}")
             }
-            Vote::Kept(why) => format!("node {id} keeps its vote in the metadata quorum, because {why}"),
+            Vote::Kept(why) => format!("node {id} remains a voter in the metadata quorum because {why}"),
         }
     }
 }
@@ -108,7 +108,7 @@ impl Admin {
             match offsets::retrying(&self.network, self.timeout, remove).await {
                 // The response to an earlier attempt was lost.
                 Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => {}
-                Err(error) if is_unsupported(&error) => *vote = Vote::Kept("the voters of this cluster are fixed"),
+                Err(error) if is_unsupported(&error) => *vote = Vote::Kept("this cluster has a static voter set"),
                 removed => removed?,
             }
         }
@@ -130,10 +130,10 @@ impl Admin {
             return refuse(format!("it has {replicas} replicas, so drain it first"));
         }
         if self.describe_quorum().await?.voters.iter().any(|voter| voter.id == id) {
-            return refuse("it is a voter, so drain it or remove its vote first".to_owned());
+            return refuse("it is a voter, so drain it or remove it from the quorum first".to_owned());
         }
         if self.running_brokers().await?.contains(&id) {
-            return refuse("it runs, so stop it first".to_owned());
+            return refuse("it is running, so stop it first".to_owned());
         }
         self.require_all_topics(&format!("unregister node {id}")).await?;
         match self.forget_node(id).await? {
@@ -158,8 +158,8 @@ impl Admin {
         let Some(name) = self.first_forbidden(names).await? else { return Ok(()) };
         let which = if name == ANY_TOPIC { "all topics".to_owned() } else { format!("topic {name}") };
         let sentence = format!(
-            "this user may not describe {which}, so the broker may have replicas that it cannot see: allow it DESCRIBE on \
-             all topics"
+            "this user is not authorized to describe {which}, so the broker may have replicas that it cannot see: \
+             grant DESCRIBE on all topics"
         );
         Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
     }

@@ -97,7 +97,7 @@ impl Admin {
             ..Default::default()
         };
         let response = self.ask(&request).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || format!("make {} a voter", voter.id), ())
+        outcome(response.error_code, response.error_message.as_ref(), || format!("add voter {}", voter.id), ())
     }
 
     /// Removes a voter.
@@ -107,7 +107,7 @@ impl Admin {
     pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
         let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
         let response = self.ask(&request).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || format!("take the vote of {id}"), ())
+        outcome(response.error_code, response.error_message.as_ref(), || format!("remove voter {id}"), ())
     }
 
     /// Returns the address of the active controller, as known to a controller.

@@ -93,7 +93,9 @@ impl Admin {
             let response = self.network.call(node, request).await?;
             let context = || format!("transactions of broker {node}");
             if let Some(state) = response.unknown_state_filters.first() {
-                return Err(ClientError::invalid(format!("{state} is not a state of transactions, such as {OPEN}")));
+                return Err(ClientError::invalid(format!(
+                    "{state} is not a valid transaction state (for example, {OPEN})"
+                )));
             }
             outcome(response.error_code, None, context, response.transaction_states)
         });

@@ -25,10 +25,10 @@ impl Admin {
         Box::pin(async move {
             let problem = tokio::select! {
                 tried = self.try_topics(names) => tried.err().map(|error| error.to_string()),
-                () = self.network.connector().clock.sleep(PATIENCE) => Some(format!("no answer within {PATIENCE:?}")),
+                () = self.network.connector().clock.sleep(PATIENCE) => Some(format!("no response within {PATIENCE:?}")),
             };
             if let Some(problem) = problem {
-                tracing::warn!("topics {names:?} are created, but some broker does not serve them yet: {problem}");
+                tracing::warn!("topics {names:?} were created, but not every broker serves them yet: {problem}");
             }
         })
     }

@@ -59,7 +59,7 @@ impl Admin {
     ) -> Result<()> {
         if let Some(other) = mechanisms.iter().find(|wanted| MECHANISMS.iter().all(|(known, ..)| known != *wanted)) {
             let sentence = format!(
-                "{other} has no passwords that can be set: the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
+                "{other} does not support setting passwords: the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
             );
             return Err(ClientError::invalid(sentence));
         }

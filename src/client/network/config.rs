@@ -108,7 +108,7 @@ impl NetworkConfig {
             .iter()
             .map(|server| {
                 parse_server(server).ok_or_else(|| {
-                    ClientError::invalid(format!("bootstrap.servers has {server:?}: each must be host:port"))
+                    ClientError::invalid(format!("bootstrap.servers contains {server:?}: each entry must be host:port"))
                 })
             })
             .collect::<Result<Vec<_>>>()?;

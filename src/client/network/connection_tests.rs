@@ -96,7 +96,7 @@ async fn each_request_goes_out_in_the_highest_version_that_both_know() {
     connection.call(&MetadataRequest { topics: None, ..Default::default() }).await.unwrap();
     assert_eq!(broker.requests.lock().last(), Some(&(ApiKey::Metadata, 5)));
     let none = connection.version(ApiKey::LeaveGroup).unwrap_err().to_string();
-    assert_eq!(none, "fake:9092 supports LeaveGroup in versions none, and this client in 0-5");
+    assert_eq!(none, "fake:9092 supports LeaveGroup versions none, but this client supports 0-5");
     assert!(connection.version(ApiKey::Fetch).unwrap_err().to_string().contains("90-99"));
 }
 

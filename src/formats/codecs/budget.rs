@@ -13,9 +13,9 @@ const MOST: usize = 256 << 20;
 pub(crate) const STEP: usize = 16;
 
 /// The reason for a value that needs a wider type than its column has.
-pub(crate) const OVERFLOW: &str = "a number or a time is too large or too fine for the type of its column, or a text is \
-                                   among bytes. The type was inferred from other records: to_pyarrow, to_polars and \
-                                   to_pandas choose a wider one";
+pub(crate) const OVERFLOW: &str = "a number or time exceeds the range or precision of its column, or a binary column \
+                                   contains text. The type was inferred from other records: use to_pyarrow, to_polars \
+                                   or to_pandas, which widen it automatically";
 
 /// The costs of the value that is being read.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Budget {
     #[inline]
     pub(crate) fn work(&self, bytes: usize) -> Decoded {
         let left = self.left.get().checked_sub(bytes);
-        self.left.set(left.ok_or("it would become more than 4 MiB and 256 times its size, or more than 256 MiB")?);
+        self.left.set(left.ok_or("it would expand to more than 4 MiB and 256 times its size, or more than 256 MiB")?);
         Ok(())
     }
 

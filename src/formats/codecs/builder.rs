@@ -142,7 +142,7 @@ impl SchemaBuilder {
     pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
         self.grown += self.width;
         if self.grown > MAX_GROWN {
-            let sentence = "the columns of one record batch would take more than 1 GiB: select fewer of them";
+            let sentence = "the columns of one record batch would exceed 1 GiB: select fewer columns";
             self.failed.get_or_insert_with(|| Error::Invalid(sentence.to_owned()));
             return;
         }

@@ -143,7 +143,8 @@ impl ValueSchemas {
                 image.schema_of(key, self.subject()).map(|(id, parsed)| Registered { id, parsed }).map_err(refused)
             }
             Catalog::Nowhere => Err(RegistryError::Schema(format!(
-                "the values have schemas, such as {key}: connect(..., schema_registry=...) must name their registry"
+                "the values reference registered schemas, such as {key}: specify their registry with connect(..., \
+                 schema_registry=...)"
             ))),
         };
         self.noted(key, found)

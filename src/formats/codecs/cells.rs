@@ -216,7 +216,9 @@ impl Cells {
     /// Adds a cell of text or bytes.
     pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Decoded {
         match &mut self.store {
-            Store::Text(_) if !bytes.is_ascii() && str::from_utf8(bytes).is_err() => return Err("a text is not UTF-8"),
+            Store::Text(_) if !bytes.is_ascii() && str::from_utf8(bytes).is_err() => {
+                return Err("a string is not UTF-8");
+            }
             Store::Text(run) | Store::Binary(run) => run.push(bytes),
             _ => return Err(MISFIT),
         }
@@ -348,7 +350,7 @@ fn unexpected(kind: &DataType) -> ArrowError {
 /// Returns the offsets of a column from the end of each cell.
 fn offsets(ends: Vec<i32>) -> Result<Vec<i32>, ArrowError> {
     if ends.last() == Some(&i32::MAX) {
-        let sentence = "a column has more than 2 GiB in one record batch: lower batch_rows".to_owned();
+        let sentence = "a column exceeds 2 GiB in one record batch: lower batch_rows".to_owned();
         return Err(ArrowError::InvalidArgumentError(sentence));
     }
     Ok([0].into_iter().chain(ends).collect())

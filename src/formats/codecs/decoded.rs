@@ -3,7 +3,7 @@
 /// Why a value cannot be read.
 pub(crate) type Decoded<T = ()> = Result<T, &'static str>;
 
-pub(crate) const MISFIT: &str = "its schema has another type than the column";
+pub(crate) const MISFIT: &str = "its schema type does not match the column type";
 pub(crate) const NO_MESSAGE: &str = "its schema has no message at these indexes";
 
 /// The column of values that are no records.

@@ -227,7 +227,7 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
              it as nullable, with the type that it has in the topic's schema"
         );
     }
-    format!("Or declare the types that you mean: {argument}=pa.schema({})", fields(&mut columns.iter(), is_protobuf))
+    format!("Or declare the types explicitly: {argument}=pa.schema({})", fields(&mut columns.iter(), is_protobuf))
 }
 
 fn contains_type(kind: &DataType, test: fn(&DataType) -> bool) -> bool {

@@ -242,7 +242,7 @@ impl Sample<'_> {
         if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
             let what = if form == Form::Key { KEY } else { VALUE };
             return Err(Error::Invalid(format!(
-                "no {what} of topic {topic} has a schema that gives columns: {reason}"
+                "no {what} of topic {topic} has a schema that defines columns: {reason}"
             ))
             .into());
         }

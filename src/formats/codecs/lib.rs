@@ -70,7 +70,7 @@ fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Re
     match registry.settings().registers {
         true => Ok(()),
         false => Err(Error::Invalid(format!(
-            "the columns do not fit the schema of subject {subject}, and auto.register.schemas is false: {misfit}"
+            "the columns do not match the schema of subject {subject}, and auto.register.schemas is false: {misfit}"
         ))),
     }
 }

@@ -17,7 +17,7 @@ use crate::json_schema::values::Preparer;
 use crate::json_text::json_text;
 use crate::{avro, debezium, json_schema, protobuf};
 
-const OTHER_TYPE: &str = "its schema has another type than the others";
+const OTHER_TYPE: &str = "its schema type differs from that of the other records";
 
 /// A schema that is compiled for columns.
 pub(crate) enum Read {

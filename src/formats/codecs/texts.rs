@@ -73,7 +73,7 @@ pub(crate) fn fraction(nanos: u64) -> String {
 
 /// Returns a time in UTC without a zone, from its nanoseconds since 1970.
 pub(crate) fn moment(nanos: i128) -> Decoded<String> {
-    let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is too far away")?;
+    let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is out of range")?;
     // The calendar repeats every 400 years, and `show` ends at the year 260,000.
     const CYCLE: i64 = 146_097 * 86_400_000;
     let shown = datetime::show(millis % CYCLE);

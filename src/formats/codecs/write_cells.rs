@@ -93,7 +93,9 @@ pub(crate) fn as_text(column: &ArrayRef, row: usize, own: &DataType) -> Result<O
     // As null, an infinite number would be lost.
     format.options.allow_nan = own.is_floating();
     let mut json = Vec::new();
-    Encoder::new(&field, &cell, format).ok_or_else(|| format!("JSON lacks the type {own}"))?.write(0, &mut json)?;
+    Encoder::new(&field, &cell, format)
+        .ok_or_else(|| format!("JSON does not support the type {own}"))?
+        .write(0, &mut json)?;
     let text = raw::string(&json).or_else(|| (json != b"null").then(|| String::from_utf8_lossy(&json)));
     Ok(text.map(String::from))
 }

@@ -159,7 +159,8 @@ impl Column {
     /// Adds a null. If the column does not allow it, the whole value is refused.
     fn null(&mut self, notes: &mut Notes) -> Option<()> {
         if !self.field.is_nullable() {
-            notes.refusal = Some(format!("{} has no value that fits, and its column cannot be null", self.path));
+            notes.refusal =
+                Some(format!("{} is missing or has the wrong type, and its column is not nullable", self.path));
             return None;
         }
         self.push_null();
@@ -274,8 +275,8 @@ impl Column {
     fn misfit(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
         let is_unreadable = is_unreadable(value);
         let problem = match &self.kind {
-            _ if str::from_utf8(value).is_err() => "UTF-8: errors='null' leaves out only this field".to_owned(),
-            _ if is_unreadable => "a valid number in JSON".to_owned(),
+            _ if str::from_utf8(value).is_err() => "UTF-8: pass errors='null' to skip only this field".to_owned(),
+            _ if is_unreadable => "a valid JSON number".to_owned(),
             DataType::Struct(_) | DataType::Map(..) => "an object".to_owned(),
             DataType::FixedSizeList(_, size) => format!("a list of {size} items"),
             kind if kind.is_nested() => "a list".to_owned(),

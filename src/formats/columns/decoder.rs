@@ -138,7 +138,7 @@ impl JsonBuilder {
             return Err(self.notes.refusal.take().unwrap_or_else(|| json.error().to_string()));
         }
         match json.peek() {
-            Some(b'{') => Err("it is more than one object".to_owned()),
+            Some(b'{') => Err("it contains more than one object".to_owned()),
             _ => json.end().ok_or_else(|| json.error().to_string()),
         }
     }
@@ -199,7 +199,7 @@ pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> 
         Reason::Field(misfit) if misfit.is_unreadable && misfit.value.starts_with('"') => {
             (bad.row, format!("{} is not UTF-8", misfit.value))
         }
-        Reason::Field(misfit) => (bad.row, format!("it has {}, which is no JSON", misfit.value)),
+        Reason::Field(misfit) => (bad.row, format!("it contains {}, which is not valid JSON", misfit.value)),
     });
     Ok((decoded.columns, bad.collect()))
 }

@@ -162,7 +162,9 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
     use DataType::*;
     let options = format.options;
     let finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
-        true => Err("a number is infinite, which JSON lacks: replace it, or send Avro or Protobuf".to_owned()),
+        true => {
+            Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
+        }
         false => Ok(()),
     };
     let float =
@@ -324,7 +326,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             }
             each(move |row, out| match children.get(union.type_id(row).as_usize()) {
                 Some(Some(child)) => child.write(union.value_offset(row), out),
-                _ => Err("a cell of a union has none of its types".to_owned()),
+                _ => Err("a union value matches none of the union's types".to_owned()),
             })
         }
         _ => return None,

@@ -121,8 +121,8 @@ impl Inference {
     pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), String> {
         if self.root.has_too_many_names() {
             return Err(format!(
-                "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: give a \
-                 schema with the fields to read, or read the value as text"
+                "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: \
+                 pass a schema with the fields to read, or read the value as text"
             ));
         }
         if let DateFields::Named(paths) = &self.date_fields {

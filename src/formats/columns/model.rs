@@ -100,13 +100,14 @@ impl Findings {
         let mut warnings = Vec::new();
         for (path, _) in self.required.iter().filter(|(_, has_value)| !**has_value) {
             warnings.push(format!(
-                "the model requires the field {path}, and no record that was read has it, so its column is null: check its \
-                 name and its alias, or make it optional"
+                "the model requires the field {path}, but no record that was read has it, so its column is null: \
+                 check its name and its alias, or make it optional"
             ));
         }
         for path in &self.unlisted {
             warnings.push(format!(
-                "field {path} has a value that its enum or literal lacks, which is read as it is: add the value to the model"
+                "field {path} contains a value outside its enum or literal type, which is read unchanged: add the \
+                 value to the model"
             ));
         }
         warnings

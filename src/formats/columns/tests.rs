@@ -134,7 +134,7 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
 fn a_malformed_number_is_called_so() {
     for kind in [DataType::Utf8, DataType::Int64, DataType::Float64] {
         let bad = decode(one(kind), &[Some(r#"{"a": 01067}"#)]).bad;
-        assert_eq!(described(&bad[0].reason), "a = 01067, which is not a valid number in JSON");
+        assert_eq!(described(&bad[0].reason), "a = 01067, which is not a valid JSON number");
     }
 }
 
@@ -213,7 +213,7 @@ fn each_invalid_row_is_reported_without_affecting_others() {
     let described: Vec<String> = decoded.bad.iter().map(|bad| described(&bad.reason)).collect();
     assert_eq!(
         (&*described[0], &*described[2], &*described[5]),
-        ("it is incomplete", "it is more than one object", "it is [6], not an object")
+        ("it contains incomplete", "it is more than one object", "it is [6], not an object")
     );
     assert_eq!(described[4], "a = \"five\", which is not int64");
     let column = decoded.columns[0].as_primitive::<Int64Type>();
@@ -424,7 +424,7 @@ fn a_text_in_another_encoding_is_null_alone() {
     assert_eq!(decoded.columns[2].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(7), None, Some(8)]);
     let bad: Vec<_> =
         decoded.bad.iter().map(|bad| (bad.row, described(&bad.reason), bad.bytes == values[bad.row])).collect();
-    let reason = "which is not UTF-8: errors='null' leaves out only this field";
+    let reason = "which is not UTF-8: pass errors='null' to skip only this field";
     assert_eq!(
         bad,
         [(0, format!("city = \"K\u{fffd}ln\", {reason}"), true), (1, format!("n = \"x\u{fffd}\", {reason}"), true)]

@@ -252,7 +252,8 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
     let (likely, _) = likely_unit(number.try_into().ok()?)?;
     (likely != unit).then(|| {
         format!(
-            "field {path} is read as {unit} since 1970, and its numbers look like {likely}: give its column that unit"
+            "field {path} is read as {unit} since 1970, but its numbers look like {likely}: declare the column with \
+             that unit"
         )
     })
 }

@@ -32,8 +32,8 @@ pub fn column_name(name: &str) -> Cow<'_, str> {
 pub fn explained(value: &[u8], reason: String) -> String {
     if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
         return format!(
-            "it is {} from a serializer with a schema registry, with schema id {id} in front: read it with \
-             value_format=\"schema\" and the address of the registry",
+            "it is {} in schema registry format (schema id {id}): read it with value_format=\"schema\" and the \
+             registry's address",
             framed.inferred_type()
         );
     }
@@ -43,11 +43,11 @@ pub fn explained(value: &[u8], reason: String) -> String {
         [0x1F, 0x8B, ..] => "it is compressed with gzip: read it as binary, and decompress it".to_owned(),
         [0x28, 0xB5, 0x2F, 0xFD, ..] => "it is compressed with zstd: read it as binary, and decompress it".to_owned(),
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..] => {
-            "it is UTF-16: JSON is UTF-8".to_owned()
+            "it is UTF-16: JSON must be UTF-8".to_owned()
         }
-        [b'{', b'\'', ..] => "it is the text of a Python dict: write it with json.dumps".to_owned(),
+        [b'{', b'\'', ..] => "it is the repr of a Python dict: serialize it with json.dumps".to_owned(),
         [b'{', ..] => reason,
-        [b'"', b'{', ..] => "it is a text that contains JSON: it was encoded twice".to_owned(),
+        [b'"', b'{', ..] => "it is a string that contains JSON: it was encoded twice".to_owned(),
         _ if check(text, Strictness::Lenient).is_ok() => format!("it is {}, not an object", shown(text)),
         _ => reason,
     }
@@ -80,13 +80,13 @@ mod tests {
     #[test]
     fn values_that_are_no_json_text_are_named() {
         for (value, expected) in [
-            (&b"\0\0\0\0\x07\x06Ann\x54"[..], "it is Avro from a serializer with a schema registry, with schema id 7"),
+            (&b"\0\0\0\0\x07\x06Ann\x54"[..], "it is Avro in schema registry format (schema id 7)"),
             (b" ", "it is empty"),
             (b"\x1f\x8b\x08", "it is compressed with gzip"),
             (b"{\0\"\0", "it is UTF-16"),
             (b"7", "it is 7, not an object"),
-            (b"{'a': 1}", "it is the text of a Python dict"),
-            (br#""{\"a\":1}""#, "it is a text that contains JSON: it was encoded twice"),
+            (b"{'a': 1}", "it is the repr of a Python dict"),
+            (br#""{\"a\":1}""#, "it is a string that contains JSON: it was encoded twice"),
             (b"{\"a\"", "the parser's"),
             (b"hello", "the parser's"),
         ] {

@@ -207,7 +207,7 @@ impl<'a> Reader<'a> {
                 let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E');
                 self.at += rest.iter().take_while(is_part).count();
                 if self.strictness != Strictness::Lenient && !number::is_number(self.since(start)) {
-                    return self.fail("a malformed number ends");
+                    return self.fail("a number is malformed");
                 }
             }
             _ => return self.fail("a value is missing"),
@@ -271,7 +271,7 @@ impl<'a> Reader<'a> {
                 return Some(());
             }
             let character = match self.escaped()? {
-                None if self.strictness != Strictness::Lenient => return self.fail("half of a surrogate pair ends"),
+                None if self.strictness != Strictness::Lenient => return self.fail("a surrogate pair is incomplete"),
                 character => character.unwrap_or(char::REPLACEMENT_CHARACTER),
             };
             into.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());

@@ -184,7 +184,7 @@ impl<R: Read> Rows<R> {
         }
         let counted = |count, what| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         Err(format!(
-            "line {} has {}, but the table has {}: put texts with {:?} in quotation marks",
+            "line {} has {}, but the table has {}: quote values that contain {:?}",
             self.line,
             counted(cells, "cell"),
             counted(columns, "column"),
@@ -285,7 +285,7 @@ impl Csv {
                     let (number, line) = (index + 1, rows.line);
                     return Err(format!(
                         "column {number} has a value ({cell:?} in line {line}) but no name: name it, or set --header \
-                         to the line with the names"
+                         to the header line"
                     ));
                 }
                 is_odd |= seen[index].see(cell, count, rows.line);
@@ -298,8 +298,8 @@ impl Csv {
         }
         if let Some(line) = rows.reader.get_ref().stray_mark.map(|line| line + rows.taken) {
             notices.push(format!(
-                "line {line} has text after a closing quotation mark. Both marks are left out, and all lines between them are \
-                 one cell: quote each such cell whole, and double the marks within it"
+                "line {line} has text after a closing quotation mark. Both marks are dropped, and all lines between \
+                 them become one cell: quote the entire cell, and double the marks within it"
             ));
         }
         if let Some((line, count)) = rows.empty {
@@ -327,16 +327,16 @@ impl Csv {
             let first =
                 skipped.iter().map(|(it, _)| it.row).filter(|it| *it >= 2).chain([row.row]).min().unwrap_or_default();
             notices.push(format!(
-                "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with digits; \
-                 --skip-footer {} leaves out the rows at the end",
+                "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with \
+                 digits; use --skip-footer {} to skip trailing rows",
                 count - first
             ));
         }
         for (row, column) in &skipped {
             let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
             notices.push(format!(
-                "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; --text \
-                 {name:?} sends it"
+                "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; \
+                 use --text {name:?} to send it"
             ));
             row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
         }
@@ -355,7 +355,8 @@ impl Csv {
                 let read = |decimal: Decimal| decimal.number(cell).unwrap_or_default();
                 let (point, comma) = (read(Decimal::Point), read(Decimal::Comma));
                 notices.push(format!(
-                    "column {name:?} is sent as text: {cell} may be {point} or {comma}; --decimal makes it a number"
+                    "column {name:?} is sent as text: {cell} may be {point} or {comma}; use --decimal to parse it as \
+                     a number"
                 ));
                 Type::Text
             };
@@ -372,7 +373,8 @@ impl Csv {
             if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {
                 let others = if others == 0 { String::new() } else { format!(" (and {others} more)") };
                 notices.push(format!(
-                    "column {name:?}: {cell:?} in line {line}{others} is sent as null; --text {name:?} keeps the text"
+                    "column {name:?}: {cell:?} in line {line}{others} is sent as null; use --text {name:?} to keep \
+                     the text"
                 ));
             }
             (!name.is_empty()).then_some((name, kind))
@@ -467,14 +469,14 @@ fn header<R: Read>(
         }
         let first = cells.next().unwrap_or_default();
         if given.is_none() && rows.width > 1 && !first.is_empty() && cells.all(str::is_empty) {
-            notices.push(format!("line {line} ({first:?}) is above the names of the columns: it is not sent"));
+            notices.push(format!("line {line} ({first:?}) is above the header: it is not sent"));
             continue;
         }
         let is_number = |cell: &str| Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_some();
         if given.is_none() && rows.cells().all(is_number) {
             return Err(format!(
-                "line {line} has numbers instead of column names: set --header to the line with the names, or to 0 if \
-                 there are none"
+                "line {line} has numbers instead of column names: set --header to the header line, or to 0 if there \
+                 is none"
             ));
         }
         let mut names: Vec<String> = rows.cells().map(str::to_owned).collect();
@@ -488,7 +490,7 @@ fn header<R: Read>(
         }
         return Ok((names, above));
     }
-    Err("it has no line with column names".to_owned())
+    Err("it has no header line".to_owned())
 }
 
 #[cfg(test)]

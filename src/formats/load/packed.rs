@@ -31,19 +31,19 @@ enum Packing {
 
 /// Formats that are no text: their first bytes, and what to do.
 const OTHERS: [(&[u8], &str); 13] = [
-    (b"\xFD7zXZ\0", "it is packed with xz: unpack it with unxz"),
-    (b"\x04\x22\x4D\x18", "it is packed with lz4: unpack it with lz4 -d"),
-    (b"\xFF\x06\0\0sNaPpY", "it is packed with snappy: unpack it first"),
-    (b"\x1F\x9D", "it is packed with compress: unpack it with uncompress"),
+    (b"\xFD7zXZ\0", "it is compressed with xz: decompress it with unxz"),
+    (b"\x04\x22\x4D\x18", "it is compressed with lz4: decompress it with lz4 -d"),
+    (b"\xFF\x06\0\0sNaPpY", "it is compressed with snappy: decompress it first"),
+    (b"\x1F\x9D", "it is compressed with compress: decompress it with uncompress"),
     (b"7z\xBC\xAF\x27\x1C", "it is a 7z archive: unpack it first"),
     (b"Rar!\x1A", "it is a RAR archive: unpack it first"),
-    (b"\xD0\xCF\x11\xE0\xA1\xB1\x1A\xE1", "it is a workbook of an old Excel: save it as CSV"),
-    (b"%PDF-", "it is a PDF: only tables of text can be loaded"),
+    (b"\xD0\xCF\x11\xE0\xA1\xB1\x1A\xE1", "it is a legacy Excel workbook: save it as CSV"),
+    (b"%PDF-", "it is a PDF: only text tables can be loaded"),
     (b"SQLite format 3\0", "it is an SQLite database: export the table as CSV"),
     (b"Obj\x01", "it is an Avro file: convert it to JSON lines or Parquet"),
-    (b"PAR1\x15", "it is a Parquet file: --format parquet reads it"),
-    (b"ARROW1\0\0", "it is an Arrow file: --format arrow reads it"),
-    (b"\xFF\xFF\xFF\xFF", "it is an Arrow stream: --format arrow reads it"),
+    (b"PAR1\x15", "it is a Parquet file: use --format parquet"),
+    (b"ARROW1\0\0", "it is an Arrow file: use --format arrow"),
+    (b"\xFF\xFF\xFF\xFF", "it is an Arrow stream: use --format arrow"),
 ];
 
 /// Returns the sentence about a format that is no text.
@@ -52,7 +52,7 @@ fn other(beginning: &[u8]) -> Option<&'static str> {
         return Some("it is a tar archive: unpack it with tar -xf");
     }
     if let [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] = beginning {
-        return Some("it is packed with bzip2: unpack it with bunzip2");
+        return Some("it is compressed with bzip2: decompress it with bunzip2");
     }
     OTHERS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, sentence)| *sentence)
 }
@@ -82,9 +82,7 @@ impl Source {
                 if archive.offset() > 0
                     || listed(&file, archive.central_directory_start()).map_err(plain)? > archive.len()
                 {
-                    return Err(
-                        "it is several zip archives, or one with two files of one name: unpack it first".to_owned()
-                    );
+                    return Err("it contains multiple zip archives or duplicate file names: unpack it first".to_owned());
                 }
                 (Packing::Zip(archive, index), Some(name))
             }
@@ -210,7 +208,7 @@ fn number(method: zip::CompressionMethod) -> u16 {
 fn unreadable(error: ZipError) -> String {
     match error {
         ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => {
-            "it is a zip archive with a password: unpack it first".to_owned()
+            "it is a password-protected zip archive: unpack it first".to_owned()
         }
         error => format!("it is a damaged or incomplete zip archive: {error}"),
     }
@@ -222,7 +220,7 @@ fn several(names: Vec<&str>) -> String {
         return "it is an Excel workbook: save the sheet as CSV".to_owned();
     }
     if names.contains(&"content.xml") {
-        return "it is a document of LibreOffice: save the sheet as CSV".to_owned();
+        return "it is a LibreOffice document: save the sheet as CSV".to_owned();
     }
     let some = names.iter().take(3).copied().collect::<Vec<_>>().join(", ");
     match names.len() {
@@ -330,8 +328,8 @@ mod tests {
         damaged[36] = b'X';
         let tar = [vec![b'a'; 257], b"ustar\0".to_vec(), vec![0; 300]].concat();
         for (bytes, expected) in [
-            (&b"BZh91AY"[..], "it is packed with bzip2: unpack it with bunzip2"),
-            (b"\xFD7zXZ\0\0", "it is packed with xz"),
+            (&b"BZh91AY"[..], "it is compressed with bzip2: decompress it with bunzip2"),
+            (b"\xFD7zXZ\0\0", "it is compressed with xz"),
             (&gzip(&tar), "it is a tar archive"),
             (&cut[..cut.len() - 9], "could not unpack it, because it is damaged or incomplete"),
             (&damaged, "could not unpack it, because it is damaged or incomplete: Invalid checksum"),
@@ -340,10 +338,13 @@ mod tests {
                 "it is a zip archive with 2 files (a.csv, b.csv, ...)",
             ),
             (&zip(&[("xl/workbook.xml", 0, 0, b""), ("xl/a.xml", 0, 0, b"")]), "it is an Excel workbook"),
-            (&zip(&[("a.csv", 0, 0, b"1"), ("a.csv", 0, 0, b"2")]), "it is several zip archives, or one with two"),
-            (&[zip(&[("a.csv", 0, 0, b"1")]), zip(&[("b.csv", 0, 0, b"22")])].concat(), "it is several zip archives"),
+            (&zip(&[("a.csv", 0, 0, b"1"), ("a.csv", 0, 0, b"2")]), "it contains multiple zip archives or duplicate"),
+            (
+                &[zip(&[("a.csv", 0, 0, b"1")]), zip(&[("b.csv", 0, 0, b"22")])].concat(),
+                "it contains multiple zip archives",
+            ),
             (&zip(&[]), "it is an empty zip archive"),
-            (&zip(&[("a.csv", 1, 0, b"")]), "it is a zip archive with a password"),
+            (&zip(&[("a.csv", 1, 0, b"")]), "it is a password-protected zip archive"),
             (&zip(&[("a.csv", 0, 14, b"")]), "it is a zip archive with compression method 14"),
             (b"PK\x03\x04", "it is a damaged or incomplete zip archive"),
         ] {

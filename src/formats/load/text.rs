@@ -30,7 +30,7 @@ pub struct Utf8<R> {
 pub fn encoding(name: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(name.as_bytes()).ok_or_else(|| {
         format!(
-            "there is no encoding {name:?}: it must be utf-8, utf-16, windows-1252, iso-8859-2, shift_jis or another"
+            "unknown encoding {name:?}: expected a name such as utf-8, utf-16, windows-1252, iso-8859-2 or shift_jis"
         )
     })
 }
@@ -87,8 +87,8 @@ impl<R: Read> Utf8<R> {
                     let (line, name) = (self.line, decoder.encoding().name());
                     let hint = match decoder.encoding() == UTF_8 {
                         true => {
-                            ": it has another encoding; for files of older Windows programs, try --encoding \
-                             windows-1252"
+                            ": the file uses a different encoding; for files from older Windows programs, try \
+                             --encoding windows-1252"
                         }
                         false => "",
                     };
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(read(&windows, Some("windows-1252")).unwrap(), text);
         assert_eq!(read(b"", None).unwrap(), "");
         let error = read(b"a\nb\xE4c", None).unwrap_err();
-        assert!(error.starts_with("line 2 is not UTF-8: it has another encoding"), "{error}");
+        assert!(error.starts_with("line 2 is not UTF-8: the file uses a different encoding"), "{error}");
     }
 
     #[test]

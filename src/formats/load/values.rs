@@ -45,7 +45,7 @@ impl<R: Read> Values<R> {
                 (Some(b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E), _) => {}
                 (None, None) if self.is_at_end => return Ok(None),
                 (None, Some(line)) if self.is_at_end => {
-                    return Err(format!("the list that begins in line {line} has no end: the file is incomplete"));
+                    return Err(format!("the list that begins in line {line} is never closed: the file is incomplete"));
                 }
                 _ => match self.value()? {
                     Some(found) => return Ok(Some(found)),
@@ -138,7 +138,7 @@ mod tests {
             ("{\"a\":1}\nhello\n", "line 2 is not a JSON object: a value is missing at character 1"),
             (&missing, "line 2 is not a JSON object: a comma or a closing bracket is missing at character 1"),
             ("[\n{\"a\":1},\n{\"a\":", "line 3 is not a JSON object: it is incomplete"),
-            ("[{\"a\":1}", "the list that begins in line 1 has no end"),
+            ("[{\"a\":1}", "the list that begins in line 1 is never closed"),
         ] {
             let error = values(text).unwrap_err();
             assert!(error.starts_with(expected), "{error}");

@@ -27,7 +27,7 @@ pub enum ScanError {
         log_start: Offset,
     },
     /// The log was truncated below the end offset of the scan (its leader lost the records in a failover).
-    #[error("{partition} ends at offset {log_end}, and ended at {end} when the scan was created: start a new scan")]
+    #[error("{partition} ends at offset {log_end}, but ended at {end} when the scan was created: start a new scan")]
     Cut {
         /// The partition.
         partition: TopicPartition,
@@ -47,7 +47,7 @@ pub enum ScanError {
         records: u64,
     },
     /// The log's files were deleted with their topic or their data dir.
-    #[error("the log of {partition} does not exist any more: its topic or the data dir was deleted")]
+    #[error("the log of {partition} no longer exists: its topic or the data directory was deleted")]
     Removed {
         /// The partition.
         partition: TopicPartition,
@@ -101,7 +101,7 @@ pub enum ScanError {
     },
     /// Records have fields or types that the scan's columns, which were inferred from a sample, lack.
     /// [`Scan::widened`](super::Scan::widened) adds them.
-    #[error("some records have fields or types that the columns lack, because these were inferred from a sample")]
+    #[error("some records contain fields or types that are missing from the schema, which was inferred from a sample")]
     Outgrown,
     /// A client error: the cluster did not answer, or returned an error.
     #[error(transparent)]
@@ -141,7 +141,7 @@ pub enum SendError {
     #[error("{0}")]
     Invalid(String),
     /// The data ended early, or is invalid.
-    #[error("could not read the data from row {row} on (the rows before it were sent): {source}")]
+    #[error("could not read the data starting at row {row} (the rows before it were sent): {source}")]
     Data {
         /// The first row that was not sent.
         row: u64,

@@ -79,7 +79,7 @@ impl Scan {
                 Ok(Some(_)) => {}
                 Err(error @ ScanError::Decode { .. }) => {
                     let sentence =
-                        format!("value_format is \"json\", and no record is a JSON object with fields: {error}");
+                        format!("value_format is \"json\", but no record is a JSON object with fields: {error}");
                     return Err(ScanError::Invalid(sentence));
                 }
                 Err(error) => return Err(error),

@@ -36,10 +36,13 @@ impl ObjectRecipe {
     ) -> Result<ObjectRecipe, (&'a Field, &'static str)> {
         for (_, column) in columns {
             if column.extension_type_name() == Some("pandas.period") {
-                return Err((*column, "its values are periods of pandas: convert them to text with astype(str)"));
+                return Err((*column, "its values are pandas periods: convert them to text with astype(str)"));
             }
             if Encoder::new(column, &new_empty_array(column.data_type()), style.into()).is_none() {
-                return Err((*column, "JSON lacks this type: cast the column to text or a number, or leave it out"));
+                return Err((
+                    *column,
+                    "JSON does not support this type: cast the column to text or a number, or drop it",
+                ));
             }
         }
         let warning = columns.iter().find_map(|(_, it)| marks::warning(it)).map(OnceLock::from).unwrap_or_default();
@@ -78,8 +81,7 @@ impl<'a> Objects<'a> {
             }
             (_, fields, columns) => encoder::Objects::new(fields, columns, recipe.format).map(Row::Object),
         };
-        let row =
-            row.ok_or_else(|| ArrowError::SchemaError("a column has another type than in the schema".to_owned()))?;
+        let row = row.ok_or_else(|| ArrowError::SchemaError("a column's type does not match the schema".to_owned()))?;
         let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
         let checker = recipe.framing.as_ref().and_then(|framing| Checker::new(framing, &own)).map(Box::new);
         Ok(Objects { recipe, row, checker, buffer: Vec::new() })

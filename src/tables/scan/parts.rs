@@ -67,13 +67,14 @@ impl Scan {
         if let Some((name, _)) =
             shape.columns.iter().find(|(_, shown)| matches!(shown, Column::Field(index) if *index >= fields))
         {
-            return Err(ScanError::Invalid(format!("column {name:?} refers to a field that the value lacks")));
+            return Err(ScanError::Invalid(format!(
+                "column {name:?} refers to a field that is missing from the value"
+            )));
         }
         if let Some(range) = ranges.iter().find(|range| range.start < 0 || range.end < range.start) {
             let PartitionRange { partition, start, end } = range;
             return Err(ScanError::Invalid(format!(
-                "the offsets of partition {partition} are {start} to {end}: they \
-                                                   must ascend from at least 0"
+                "the offsets of partition {partition} are {start} to {end}: they must be non-negative and ascending"
             )));
         }
         Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed, times, selection, may_lack_rows: false })
@@ -91,7 +92,7 @@ impl Scan {
         }
         if self.limit.is_some() {
             return Err(ScanError::Invalid(
-                "a scan with a limit cannot be split: leave out the limit, or set it for each part".to_owned(),
+                "a scan with a limit cannot be split: remove the limit, or set it for each part".to_owned(),
             ));
         }
         let total: u64 = self.ranges.iter().map(|range| (range.end - range.start).max(0) as u64).sum();

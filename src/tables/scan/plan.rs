@@ -208,7 +208,7 @@ impl TablePlan {
                 let (index, field) = columns.find("partition", name)?;
                 let kind = flat(field.data_type());
                 if !(kind.is_integer() || kind.is_null()) {
-                    return Err(refused("partition", field, "it must have integers"));
+                    return Err(refused("partition", field, "it must contain integers"));
                 }
                 Target::Column(index)
             }
@@ -222,7 +222,7 @@ impl TablePlan {
                 _ => Err(refused(
                     "timestamp",
                     field,
-                    "it must have timestamps, dates, or milliseconds since 1970 as int64",
+                    "it must contain timestamps, dates, or milliseconds since 1970 as int64",
                 )),
             }
         });
@@ -237,7 +237,7 @@ impl TablePlan {
             let (index, field) = columns.find("tombstones", name)?;
             match flat(field.data_type()) {
                 DataType::Boolean | DataType::Null => Ok(index),
-                _ => Err(refused("tombstones", field, "it must have booleans")),
+                _ => Err(refused("tombstones", field, "it must contain booleans")),
             }
         });
         let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);

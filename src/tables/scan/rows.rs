@@ -32,7 +32,7 @@ use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
 const UNPACKED_LIMIT: usize = 1 << 30;
 
 /// Why a valid value may not fit its column, and what to do.
-const FROM_SAMPLE: &str = "its type was inferred from other records, so give a schema with a type for all values";
+const FROM_SAMPLE: &str = "its type was inferred from other records, so pass a schema that covers all values";
 
 /// Collects rows.
 pub(super) struct Rows<'a> {
@@ -329,7 +329,7 @@ impl<'a> Rows<'a> {
         for (column, decoding, finished) in [("key", self.shape.key, &mut key), ("value", self.shape.value, &mut value)]
         {
             let reason = || match decoding.width() {
-                Some(width) => format!("it must have {width} bytes"),
+                Some(width) => format!("it must be {width} bytes long"),
                 None => "its bytes are not UTF-8".to_owned(),
             };
             let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
@@ -363,7 +363,7 @@ impl<'a> Rows<'a> {
         }
         if let Some((shown, values)) = self.schemas.take() {
             let decoded = values.finish()?;
-            problems.note("value", "what its schema says", decoded.bad);
+            problems.note("value", "valid for its schema", decoded.bad);
             fields = shown.into_iter().zip(decoded.columns).collect();
             (misfits, notices.left_out) = (decoded.outgrown, decoded.left_out);
         }
@@ -378,7 +378,7 @@ impl<'a> Rows<'a> {
         let mut keys = None;
         if let Some(builder) = self.keys.take() {
             let decoded = builder.finish()?;
-            problems.note("key", "what its schema says", decoded.bad);
+            problems.note("key", "valid for its schema", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
         }

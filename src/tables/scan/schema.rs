@@ -26,8 +26,8 @@ use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, DateFields, Inferred};
 
 /// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
-pub const MOVED_COLUMNS: &str = "A column that was sent as key= or timestamp= is the column key or timestamp, and is in the \
-                                 value only with keep=True";
+pub const MOVED_COLUMNS: &str = "A column sent as key= or timestamp= is read back as the key or timestamp column, and \
+                                 stays in the value only with keep=True";
 
 /// The content of a column of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -354,7 +354,8 @@ impl Shape {
             }
             if matches!(column, Column::Path(index) if self.path_type(*index).is_none()) {
                 return Err(ScanError::Invalid(format!(
-                    "the path of column {name:?} leads through a field that is no object in some records: give a schema"
+                    "the path of column {name:?} passes through a field that is not an object in some records: pass \
+                     a schema"
                 )));
             }
             if let Some(other) = shown.insert(column, name) {

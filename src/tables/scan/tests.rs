@@ -236,7 +236,7 @@ fn undecodable_values_are_reported_or_null() {
     let error = scan(&[log], ScanOptions { shape, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
-        "External error: the value of the record at offset 1 of t-0 is not float64: it must have 8 bytes"
+        "External error: the value of the record at offset 1 of t-0 is not float64: it must be 8 bytes long"
     );
 }
 
@@ -298,7 +298,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
     }
     let error = schema(&[None, Some(b"\0\0\0\0\x07\x06Ann")], 0).unwrap_err().to_string();
     let expected = "no record is a JSON object with fields: the value of the record at offset 1 of t-0 is not json: \
-                it is Avro from a serializer with a schema registry, with schema id 7";
+                it is Avro in schema registry format (schema id 7)";
     assert!(error.contains(expected), "{error}");
     // Any name may become a field.
     let wanted = ["offset", "km", "value.key"].map(|name| (name.to_owned(), name.to_owned()));
@@ -330,7 +330,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     let mut reader = sampled.reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 200);
     let expected = "the record at offset 200 of t-0 has n = 1.5, which is not int64: its type was inferred from other records, so \
-         give a schema with a type for all values";
+         pass a schema that covers all values";
     assert_eq!(reader.next_batch().unwrap_err().to_string(), expected);
     assert_eq!(reader.notices().left_out, BTreeMap::from([("inner.x".to_owned(), 1), ("offset".to_owned(), 1)]));
     assert!(matches!(sampled.reader_of_all().next_batch(), Err(ScanError::Outgrown)));
@@ -491,6 +491,6 @@ fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
     let wrong = ScanParts { ranges: vec![range], ..second.parts() };
     assert_eq!(
         Scan::of_parts(source, wrong).unwrap_err().to_string(),
-        "the offsets of partition 0 are 2 to 1: they must ascend from at least 0"
+        "the offsets of partition 0 are 2 to 1: they must be non-negative and ascending"
     );
 }

@@ -14,8 +14,8 @@ impl Shape {
             let Column::Field(index) = column else { return None };
             self.json.as_ref()?.fields().get(*index)?.metadata().get(WITHOUT_STRINGS)?;
             Some(format!(
-                "column {name} has the JSON of its values as text, because no other type holds them all, and a frame \
-                 sends that text back as strings: give a schema with its type"
+                "column {name} has mixed types, so it is read as JSON text, and sending the DataFrame back writes \
+                 that text as strings: pass a schema that declares its type"
             ))
         })
     }

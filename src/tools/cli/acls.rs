@@ -131,7 +131,7 @@ struct Create {
 impl Create {
     fn acls(&self) -> Result<Vec<Acl>, String> {
         let resource = self.resource.name();
-        let (kind, name) = resource.ok_or("name the resource, for example with --topic, --group or --cluster")?;
+        let (kind, name) = resource.ok_or("specify a resource, for example with --topic, --group or --cluster")?;
         let allowed = self.allow.iter().map(|principal| (principal, Permission::Allow));
         let all = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::Deny)));
         let acl = |(principal, permission): (&Principal, Permission), operation: Operation| Acl {
@@ -166,7 +166,7 @@ impl Acls {
             Action::Delete(selection) => {
                 let filter = selection.filter();
                 if filter == AclFilter::default() {
-                    let sentence = "name what to delete: a resource, --principal or --operation";
+                    let sentence = "specify what to delete: a resource, --principal or --operation";
                     return Err(Failure::Sentence(sentence.to_owned()));
                 }
                 self.show(admin.delete_acls(&filter).await?, output)

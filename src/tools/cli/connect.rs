@@ -135,7 +135,7 @@ pub(super) fn size<T: std::str::FromStr>(text: &str) -> Result<T, String> {
         .as_deref()
         .unwrap_or(text)
         .parse()
-        .map_err(|_| "it must be a number of bytes, or like 500kB or 2GiB".to_owned())
+        .map_err(|_| "it must be a number of bytes, or a size such as 500kB or 2GiB".to_owned())
 }
 
 /// Parses a throttle of at least `LEAST` bytes per second.

@@ -79,6 +79,6 @@ fn open(url: &str) {
     let (program, arguments) = os::BROWSER;
     let opened = std::process::Command::new(program).args(arguments).arg(url).stdout(null()).stderr(ignored).spawn();
     if let Err(error) = opened {
-        eprintln!("strandline: no browser was opened ({program}: {error}): open {url} yourself");
+        eprintln!("strandline: could not open a browser ({program}: {error}): open {url} manually");
     }
 }

@@ -167,12 +167,12 @@ impl Consume {
                 Start::End => own.push(("auto.offset.reset", "latest")),
                 _ => {
                     let sentence = "with -G the group's committed offsets apply: -o must be stored, beginning or end \
-                                    (for partitions without one); strandline groups reset changes them";
+                                    (for partitions without one); use strandline groups reset to change them";
                     return Err(Failure::Sentence(sentence.to_owned()));
                 }
             }
         } else if start == Some(Start::Stored) {
-            return Err(Failure::Sentence("-o stored needs the group that stores the offsets: -G GROUP".to_owned()));
+            return Err(Failure::Sentence("-o stored requires a consumer group: pass -G GROUP".to_owned()));
         }
         // A misspelt topic name is an error; the topic must not be created.
         own.push(("allow.auto.create.topics", "false"));
@@ -183,7 +183,7 @@ impl Consume {
             connector.spawn(async move {
                 stopped.await;
                 clock.sleep(2 * CLOSE).await;
-                eprintln!("strandline: stopped without a last commit, because stdout takes no more");
+                eprintln!("strandline: stopped without a final commit because stdout is not accepting output");
                 std::process::exit(1);
             });
             let mut consumer = Consumer::new(connector, &values)?;
@@ -228,7 +228,7 @@ impl Consume {
         let network = reading.consumer.network().clone();
         if self.topics.iter().any(|topic| topic.starts_with('^')) {
             if self.group.is_none() {
-                return Err(Failure::Sentence("a pattern (^...) needs a group: -G GROUP".to_owned()));
+                return Err(Failure::Sentence("a pattern (^...) requires a consumer group: pass -G GROUP".to_owned()));
             }
             return Ok(reading.consumer.subscribe_pattern(&self.topics.join("|"))?);
         }
@@ -319,8 +319,8 @@ impl Reading<'_> {
         if self.expects_no_commits && !self.is_quiet && !self.consumer.committed(partitions).await?.is_empty() {
             self.expects_no_commits = false;
             eprintln!(
-                "strandline: the group goes on at its committed offsets, and -o applies only to partitions without one: \
-                 strandline groups reset changes them"
+                "strandline: the group resumes from its committed offsets, and -o applies only to partitions without \
+                 one: use strandline groups reset to change them"
             );
         }
         Ok(())

@@ -25,7 +25,7 @@ pub(super) fn unescape(text: &str) -> Result<Vec<u8>, String> {
             }
             other => {
                 let other = other.map(String::from).unwrap_or_default();
-                return Err(format!("\\{other} in {text:?}: known are \\n \\t \\r \\0 \\\\ and \\xHH"));
+                return Err(format!("\\{other} in {text:?}: valid escapes are \\n \\t \\r \\0 \\\\ and \\xHH"));
             }
         });
     }

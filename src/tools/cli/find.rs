@@ -118,7 +118,7 @@ impl Find {
         positions: &[Position; 2],
     ) -> Result<(), Failure> {
         let dir = match dir.to_str().filter(|dir| bucket::is_url(dir)) {
-            Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data dir"))?,
+            Some(url) => read_dir(url, Options::default())?.ok_or_else(|| format!("{url} is not a data directory"))?,
             None => ReadOnlyDir::open(RealFs::shared(), dir)?,
         };
         let mut names = self.topics.clone();
@@ -131,7 +131,7 @@ impl Find {
         names.dedup();
         let catalog = scan::catalog_in(&dir);
         for name in names {
-            let missing = || format!("topic {name}: {} has no folder of it", dir.root().display());
+            let missing = || format!("topic {name} not found in {}", dir.root().display());
             let (source, notes) = LogSource::in_dir(&dir, &name)?.ok_or_else(missing)?;
             notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             finder.add(Arc::new(source), &catalog, positions.clone())?;
@@ -157,7 +157,7 @@ impl Find {
             eprintln!("strandline: {warning}");
         }
         if stop.has_begun() {
-            return Err(Failure::Sentence("the search was stopped: these are the hits so far".to_owned()));
+            return Err(Failure::Sentence("the search was stopped: showing the matches found so far".to_owned()));
         }
         Ok(searched?)
     }

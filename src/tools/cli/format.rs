@@ -182,7 +182,8 @@ impl Format {
 fn itself(values: &Values) -> Result<Voter, Failure> {
     let listeners = listener::bound(values, listener::Role::Controller)?;
     let first = listeners.first().ok_or(
-        "No controller listeners found: listeners must have one with its name in controller.listener.names".to_owned(),
+        "No controller listeners found: listeners must include a listener named in controller.listener.names"
+            .to_owned(),
     )?;
     let own = &first.endpoint;
     let (host, port) = listener::advertised_controller(values, &own.host, own.port)?;

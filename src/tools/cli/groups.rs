@@ -120,7 +120,7 @@ impl Reset {
                 let text = text.unwrap_or_default();
                 let moment = datetime::parse(text).filter(|moment| *moment >= 0).map(Target::Time);
                 moment.ok_or_else(|| {
-                    format!("--to-datetime {text:?}: it must be like 2013-01-01T05:15:00Z, or milliseconds")
+                    format!("--to-datetime {text:?}: it must be a time like 2013-01-01T05:15:00Z, or milliseconds")
                 })
             }
         }
@@ -300,7 +300,7 @@ impl Groups {
         {
             let (id, count) = (&reset.group, group.members.len());
             return Err(Failure::Sentence(format!(
-                "group {id} has {count} members: stop them before moving the group"
+                "group {id} has {count} members: stop them before changing the group's offsets"
             )));
         }
         let committed = match found.filter(GroupDescription::is_share_group) {
@@ -337,7 +337,7 @@ impl Groups {
         }
         table.write(output, self.json)?;
         if !reset.execute && !self.json {
-            writeln!(output, "This is the plan, and nothing was changed: --execute does it.")?;
+            writeln!(output, "Dry run: nothing was changed. Pass --execute to apply this plan.")?;
         }
         Ok(())
     }
@@ -345,7 +345,7 @@ impl Groups {
 
 async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure> {
     let found = admin.describe_groups(&[id.to_owned()]).await?.into_iter().next();
-    let (_, group) = found.ok_or_else(|| format!("group {id}: the cluster's response lacks it"))?;
+    let (_, group) = found.ok_or_else(|| format!("group {id} is missing from the cluster's response"))?;
     let group = group?;
     // Older brokers describe a group that does not exist as dead.
     if group.state == "Dead" && group.members.is_empty() {

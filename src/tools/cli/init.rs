@@ -68,16 +68,21 @@ impl Init {
             let made = os::create_private_folder(&folder).and_then(|()| std::fs::create_dir(folder.join("data")));
             made.map_err(|cause| format!("{}: {cause}", folder.display()))?;
             let next = format!(
-                "Copy {shown}/node-{id} to {host}, and start the node. It joins without partitions and without a vote:\n  \
-                 strandline serve {properties}\n`strandline cluster balance` gives it partitions, and `strandline cluster \
-                 add-voter` a vote."
+                "Copy {shown}/node-{id} to {host}, and start the node. It joins as a non-voter with no \
+                 partitions:\n  strandline serve {properties}\nRun `strandline cluster balance` to assign it \
+                 partitions, and `strandline cluster add-voter` to make it a voter."
             );
             (node.files, next)
         } else if self.renew {
             let (files, until) = cluster.renew(validity)?;
-            (files, format!("They are valid until {until}. Copy each to its host: a node that runs reads it again."))
+            (
+                files,
+                format!(
+                    "They are valid until {until}. Copy each to its host: running nodes reload them automatically."
+                ),
+            )
         } else if self.new_ca {
-            let next = "Copy ca.pem to each host, and the properties to each client. When all have them, use --renew.";
+            let next = "Copy ca.pem to each host, and the properties to each client. Then run with --renew.";
             (cluster.new_authority(validity)?, next.to_owned())
         } else {
             (cluster.drop_old_authorities()?, "Copy ca.pem to each host, and the properties to each client.".to_owned())
@@ -101,7 +106,7 @@ impl Init {
         let now = SystemClock::shared().now();
         let make = |path: &Path| match os::create_private_folder(path) {
             Err(cause) if cause.kind() == ErrorKind::AlreadyExists => {
-                Err(Failure::Sentence(format!("{} exists already: name a new folder", path.display())))
+                Err(Failure::Sentence(format!("{} already exists: choose a new directory", path.display())))
             }
             made => made.map_err(|cause| fail(path, cause)),
         };
@@ -123,7 +128,10 @@ impl Init {
             cluster.format(node, &folder, RealFs::shared().as_ref(), now)?;
         }
         let until = &cluster.valid_until;
-        println!("{shown} has a cluster of {} nodes with TLS, users and access control. Start each node:", hosts.len());
+        println!(
+            "{shown} contains a cluster of {} nodes with TLS, users and access control. Start each node:",
+            hosts.len()
+        );
         for (node, host) in cluster.nodes.iter().zip(&hosts) {
             match &self.target {
                 None => println!("  strandline serve {shown}/{}/server.properties", node.folder),
@@ -135,16 +143,16 @@ impl Init {
                 }
             }
         }
-        println!(
-            "Commands log in with --command-config {shown}/admin.properties, and create users and their permissions."
-        );
-        println!("For tests that is all. For production:");
-        println!("  {shown}/ca.key signs certificates that every node trusts: keep it away from the nodes.");
+        println!("To create users and grant permissions, run commands with --command-config {shown}/admin.properties.");
+        println!("This is sufficient for testing. For production:");
+        println!("  {shown}/ca.key signs certificates that every node trusts: do not store it on the nodes.");
         println!("  The certificates are valid until {until}: renew them before that, with --renew.");
-        println!("  server.properties has the password of the brokers, and admin.properties that of admin.");
+        println!(
+            "  server.properties contains the inter-broker password, and admin.properties contains the admin password."
+        );
         if !os::HAS_PRIVATE_FILES {
             println!("  The keys and passwords are not protected: every user who can read {shown} can read them.");
-            println!("  Keep that folder in your user profile, or restrict it with icacls.");
+            println!("  Keep that directory in your user profile, or restrict it with icacls.");
         }
         Ok(())
     }

@@ -125,7 +125,9 @@ impl Load {
             file.check_text().map_err(fail)?;
         }
         match format {
-            Format::Parquet if file.is_packed() => Err(fail("it is a packed Parquet file: unpack it first".to_owned())),
+            Format::Parquet if file.is_packed() => {
+                Err(fail("it is a compressed Parquet file: decompress it first".to_owned()))
+            }
             Format::Parquet | Format::Arrow => {
                 let file = file.into_file()?;
                 let read = || {
@@ -195,7 +197,7 @@ impl Load {
                 "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
                 "parquet" | "pq" => Ok(Format::Parquet),
                 _ => Err(Failure::Sentence(format!(
-                    "{}: its name does not show its format: set --format to csv, jsonl, arrow or parquet",
+                    "{}: cannot infer the format from the file name: set --format to csv, jsonl, arrow or parquet",
                     self.file.display()
                 ))),
             },

@@ -121,7 +121,7 @@ impl Mirror {
                     let stopped = connect::stop_signal()?;
                     tokio::select! {
                         ran = copy(&mirror, until.is_some(), metrics.as_deref(), &connector) => ran,
-                        () = stopped => if until.is_some() { Err("stopped before all was copied".into()) } else { Ok(()) },
+                        () = stopped => if until.is_some() { Err("stopped before the copy was complete".into()) } else { Ok(()) },
                     }
                 }
                 Action::Status { source, json } => {
@@ -154,8 +154,10 @@ fn start_of(text: &str, connector: &Connector) -> Result<Start, Failure> {
         ("earliest", ..) => Ok(Start::Earliest),
         ("latest", ..) => Ok(Start::Latest),
         (_, Some(Position::Time(time)), _) | (.., Some(time)) => Ok(Start::Time(time)),
-        _ => Err(format!("--start {text}: it must be earliest, latest, a time like 2026-03-01T12:00:00Z, or like 15m")
-            .into()),
+        _ => Err(format!(
+            "--start {text}: it must be earliest, latest, a time like 2026-03-01T12:00:00Z, or a duration like 15m"
+        )
+        .into()),
     }
 }
 
@@ -253,7 +255,7 @@ fn summarize(topics: &str, summary: &Summary) {
 fn writable(topics: &[String]) -> Result<(), Failure> {
     let mut output = Output::stdout();
     if topics.is_empty() {
-        eprintln!("strandline: no topic was mirroring");
+        eprintln!("strandline: no topics were being mirrored");
     }
     topics.iter().try_for_each(|topic| writeln!(output, "{topic} is writable"))?;
     output.flush()

@@ -7,8 +7,7 @@ use arrow_schema::SchemaRef;
 
 use super::Failure;
 
-const LACKS: &str = "this build has no Parquet, because it was made without the feature iceberg: install a published \
-                     wheel, or use the format arrow";
+const LACKS: &str = "this build has no Parquet support: rebuild with the iceberg feature, or use --format arrow";
 
 pub(super) fn read(_: File) -> Result<Box<dyn RecordBatchReader>, String> {
     Err(LACKS.to_owned())

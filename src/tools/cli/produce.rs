@@ -366,7 +366,7 @@ impl Lines {
         }
         // JSON has no CR inside of strings, so these are the ends of lines.
         if self.json == Some(true) && find(line, b"\r{").is_some() {
-            return Err("it is several JSON objects, whose lines end with CR alone: tr '\\r' '\\n' converts them");
+            return Err("it contains multiple JSON objects with CR line endings: convert them with tr '\\r' '\\n'");
         }
         Ok(Some(line))
     }
@@ -398,7 +398,7 @@ mod tests {
 
     #[test]
     fn json_objects_that_are_separated_by_cr_alone_are_refused() {
-        assert!(Lines::default().record(b"{}\r{\"a\":1}\r").unwrap_err().contains("CR alone"));
+        assert!(Lines::default().record(b"{}\r{\"a\":1}\r").unwrap_err().contains("CR line endings"));
         assert_eq!(Lines::default().record(b"text\r{more}"), Ok(Some(&b"text\r{more}"[..])));
     }
 

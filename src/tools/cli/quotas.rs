@@ -97,8 +97,8 @@ impl Entity {
     fn required(&self) -> Result<QuotaEntity, Failure> {
         let entity = self.quota();
         if entity == QuotaEntity::default() {
-            let sentence = "name whose quota: --user, --client-id or --ip, or all with --user-defaults, --client-defaults or \
-                            --ip-defaults";
+            let sentence = "specify a quota entity: --user, --client-id or --ip, or the defaults with --user-defaults, \
+                 --client-defaults or --ip-defaults";
             return Err(Failure::Sentence(sentence.to_owned()));
         }
         Ok(entity)

@@ -110,7 +110,7 @@ impl Reassign {
             return Ok(());
         }
         if !admin.list_reassignments(None).await?.is_empty() {
-            eprintln!("strandline: partitions are still being moved: their throttle stays");
+            eprintln!("strandline: partitions are still being moved: their throttle remains in place");
             return Ok(());
         }
         each(admin.lift_throttles(&[name.to_owned()]).await?, |_, ()| {})

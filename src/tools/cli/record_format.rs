@@ -92,7 +92,9 @@ impl Format {
                 Some('%') => Part::Text(b"%".to_vec()),
                 other => {
                     let other = other.map(String::from).unwrap_or_default();
-                    return Err(format!("%{other} in {text:?}: known are %v %s %S %k %K %t %p %o %T %h and %%"));
+                    return Err(format!(
+                        "%{other} in {text:?}: valid placeholders are %v %s %S %k %K %t %p %o %T %h and %%"
+                    ));
                 }
             });
             rest = &rest[1 + letter.map_or(0, char::len_utf8)..];

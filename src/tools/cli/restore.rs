@@ -68,7 +68,7 @@ impl Restore {
         let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<_, _>>()?;
         if BTreeSet::from_iter(&self.node_ids).len() < self.node_ids.len() {
             return Err(Failure::Sentence(format!(
-                "--node-ids {}: each id may come only once",
+                "--node-ids {}: each id may appear only once",
                 joined(&self.node_ids)
             )));
         }
@@ -87,29 +87,30 @@ impl Restore {
         let (dir, ids) = (self.data_dir.display(), joined(nodes));
         let mut steps = vec![match nodes.len() {
             1 => format!(
-                "start node {ids} with the properties of the origin, which no snapshot has, and --data-dir {dir}"
+                "start node {ids} with the original cluster's properties (not included in snapshots) and --data-dir \
+                 {dir}"
             ),
             _ => format!(
-                "start the nodes {ids} with the properties of the origin, which no snapshot has, and --data-dir {dir}/broker-ID"
+                "start the nodes {ids} with the original cluster's properties (not included in snapshots) and \
+                 --data-dir {dir}/broker-ID"
             ),
         }];
         let before: BTreeSet<&NodeId> = manifest.replicas.values().flatten().flatten().collect();
         if self.node_ids.is_empty() && before.iter().any(|id| !nodes.contains(id)) {
-            steps.push(format!(
-                "to keep the node ids of the origin, restore with --node-ids {} instead",
-                joined(before)
-            ));
+            steps.push(format!("to keep the original node ids, restore with --node-ids {} instead", joined(before)));
         }
         if !tables.is_empty() && !manifest.is_masked {
             steps.push(format!(
-                "give it the origin's object store at its first start, or these tables lack the rows of deleted records: {}. For \
-                 them to replace the origin's in another catalog, add replaces={} to iceberg.rest.catalog.options",
+                "configure the original object store before the first startup, or these tables will be missing the \
+                 rows of deleted records: {}. To replace the original tables in another catalog, add replaces={} to \
+                 iceberg.rest.catalog.options",
                 tables.join(", "),
                 manifest.cluster_id
             ));
         }
         steps.push(
-            "restart the clients, which have the positions, producer ids and schema ids of the origin".to_owned(),
+            "restart the clients, which still hold positions, producer ids and schema ids from the original cluster"
+                .to_owned(),
         );
         steps
     }

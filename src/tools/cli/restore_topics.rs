@@ -90,8 +90,8 @@ fn keep_retention(new: &mut NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&
         }
         new.configs.insert(name.to_owned(), limit.to_string());
         let cause = match known {
-            Some(_) => "it had that from its brokers",
-            None => "the store lacks the default of its brokers",
+            Some(_) => "it inherited this value from the original brokers",
+            None => "the store does not record the original broker default",
         };
         notes.push(format!(
             "topic {} now has {name}={limit}, so that no record is deleted earlier: {cause}. Delete this config to use \
@@ -160,8 +160,8 @@ impl Restore {
         table.write_rows(output, json)?;
         if !restored.is_empty() {
             eprintln!(
-                "strandline: the store has no later records, no offsets of groups, no ACLs and no schemas: if values have schema \
-                 ids, begin with a restored snapshot of the topic _schemas, or a new schema gets one of them"
+                "strandline: the store has no later records, no group offsets, no ACLs and no schemas: if values \
+                 have schema ids, first restore a snapshot of the _schemas topic, or new schemas will reuse those ids"
             );
         }
         // A leader responds when it has recorded in the store that it uses the segments.

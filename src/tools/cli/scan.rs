@@ -130,7 +130,7 @@ impl Format {
     /// Checks that stdout can take it.
     pub(super) fn check(self) -> Result<(), Failure> {
         if self == Format::Arrow && std::io::stdout().is_terminal() {
-            let sentence = "--format arrow cannot be written to a terminal: send it to a file or a program";
+            let sentence = "--format arrow cannot be written to a terminal: redirect it to a file or a pipe";
             return Err(Failure::Sentence(sentence.to_owned()));
         }
         Ok(())
@@ -177,7 +177,7 @@ impl ScanTopic {
                 let stored = connector.runtime.block_on(async {
                     let topics = self.store.list(url).await?;
                     let topic = topics.topic(&self.topic).await?;
-                    let missing = || Failure::Sentence(format!("topic {}: {url} has no segment of it", self.topic));
+                    let missing = || Failure::Sentence(format!("topic {} has no segments in {url}", self.topic));
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
                 });
                 let (files, topic) = stored?;
@@ -224,8 +224,8 @@ impl ScanTopic {
             }
             None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
             None => {
-                let sentence = "the format schema needs a registry: --schema-registry http://HOST:8081, or \
-                                schema.registry.url in the file of --command-config";
+                let sentence = "the schema format requires a registry: pass --schema-registry http://HOST:8081, or set \
+                     schema.registry.url in the --command-config file";
                 Err(Failure::Sentence(sentence.to_owned()))
             }
         }
@@ -234,7 +234,7 @@ impl ScanTopic {
     /// Opens the topic in a data dir.
     fn topic_in(&self, dir: &ReadOnlyDir) -> Result<SharedSource, Failure> {
         let Some((source, notes)) = LogSource::in_dir(dir, &self.topic)? else {
-            let sentence = format!("topic {}: {} has no folder of it", self.topic, dir.root().display());
+            let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
             return Err(Failure::Sentence(sentence));
         };
         notes.iter().for_each(|note| eprintln!("strandline: {note}"));
@@ -279,7 +279,9 @@ impl ScanTopic {
         let shape = options.shape.clone();
         let scan = Scan::searching(source, options, self.read_to_end)?;
         if scan.may_lack_rows() {
-            eprintln!("strandline: rows may be missing if timestamps are not sorted: --read-to-end finds them");
+            eprintln!(
+                "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
+            );
         }
         // One additional row is read, to find out whether there are more.
         let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
@@ -310,7 +312,7 @@ impl ScanTopic {
             ) {
                 Ok(for_people) => shape = for_people,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
-                    eprintln!("strandline: the table has bytes, because they cannot be decoded: {error}");
+                    eprintln!("strandline: showing raw bytes because decoding failed: {error}");
                 }
                 // The reader reports it after the rows before it.
                 Err(_) => {}
@@ -343,7 +345,7 @@ pub(super) fn print<E: std::fmt::Display>(
     output.flush()?;
     done?;
     if more {
-        eprintln!("strandline: these are the first {TABLE_ROWS} rows; --limit N for more, or another --format");
+        eprintln!("strandline: showing the first {TABLE_ROWS} rows; use --limit N or another --format for more");
     }
     Ok(())
 }

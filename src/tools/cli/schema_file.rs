@@ -45,7 +45,7 @@ impl SchemaFile {
     ) -> Result<(), Failure> {
         let Some(declared) = declared.filter(|it| it.needs_id()) else { return Ok(()) };
         let settings = connect.registry(self.schema_registry.as_deref())?;
-        let settings = settings.ok_or("--schema needs a schema registry: name it with --schema-registry URL")?;
+        let settings = settings.ok_or("--schema needs a schema registry: pass --schema-registry URL")?;
         let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
         Ok(declared.register(&registry, (topic, false)).await?)
     }

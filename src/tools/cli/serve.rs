@@ -154,7 +154,7 @@ impl Serve {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
-                Some(reason) = &mut died => return Err(format!("the broker has ended: {reason}").into()),
+                Some(reason) = &mut died => return Err(format!("the broker has exited: {reason}").into()),
             }
             broker.stop().await?;
             Ok(())

@@ -102,8 +102,8 @@ pub(super) struct Sql {
 
 impl Sql {
     pub(super) fn run(self, engine: Option<Engine>) -> Result<(), Failure> {
-        let missing =
-            "SQL comes with the Python package: pip install 'strandline[frames]', then python -m strandline sql";
+        let missing = "SQL requires the strandline Python package: in its environment, \
+                       run pip install duckdb pyarrow, then python -m strandline sql";
         let engine = engine.ok_or(missing)?;
         self.format.check()?;
         if self.watch && matches!(self.format, Format::Arrow | Format::Parquet) {

@@ -78,7 +78,7 @@ enum Action {
 
 /// Parses a duration such as `12h`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let millis = units::millis(text).ok_or("it must be like 90s, 15m, 12h or 7d")?;
+    let millis = units::millis(text).ok_or("it must be a duration like 90s, 15m, 12h or 7d")?;
     // A number that is too large becomes the largest one.
     Ok(Duration::from_millis(millis as u64))
 }
@@ -140,7 +140,8 @@ impl Tokens {
 /// Returns the token with this id, if the client may see it.
 async fn find(admin: &Admin, id: &str) -> Result<DelegationToken, Failure> {
     let tokens = admin.describe_delegation_tokens(None).await?;
-    let sentence = || format!("there is no delegation token {id} that you may see: strandline tokens list shows them");
+    let sentence =
+        || format!("delegation token {id} not found or not visible to this user: see strandline tokens list");
     tokens.into_iter().find(|token| token.id == id).ok_or_else(|| Failure::Sentence(sentence()))
 }
 

@@ -76,6 +76,6 @@ async fn formats(admin: &Admin, topic: &str, catalog: &Catalog) -> [Option<&'sta
     });
     let found = reading.await.map_err(|error| error.to_string()).and_then(|it| it.map_err(|error| error.to_string()));
     found
-        .inspect_err(|error| eprintln!("strandline: the formats of topic {topic} are not known: {error}"))
+        .inspect_err(|error| eprintln!("strandline: could not detect the formats of topic {topic}: {error}"))
         .unwrap_or_default()
 }

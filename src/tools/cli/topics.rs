@@ -233,7 +233,10 @@ impl Topics {
             "latest-tiered" => LATEST_TIERED,
             "earliest-pending-upload" => EARLIEST_PENDING_UPLOAD,
             _ => datetime::parse(time).filter(|moment| *moment >= 0).ok_or_else(|| {
-                format!("--time {time:?}: it must be latest, earliest, max, milliseconds, or like 2013-01-01T05:15:00Z")
+                format!(
+                    "--time {time:?}: it must be latest, earliest, max, milliseconds, or a time like \
+                     2013-01-01T05:15:00Z"
+                )
             })?,
         };
         let topics = known(admin, &[name.to_owned()]).await?;
@@ -296,7 +299,7 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Top
     let found = wanted.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
         (_, Some(code)) => Err(Failure::Sentence(format!("topic {name}: {code}"))),
-        (None, None) => Err(Failure::Sentence(format!("topic {name}: the cluster's response lacks it"))),
+        (None, None) => Err(Failure::Sentence(format!("topic {name} is missing from the cluster's response"))),
     });
     found.collect()
 }

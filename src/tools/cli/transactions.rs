@@ -140,7 +140,7 @@ impl Transactions {
                 admin.abort_hanging_transaction(one).await?;
             }
         } else if !found.is_empty() && !self.json {
-            writeln!(output, "Nothing was changed: --abort aborts them.")?;
+            writeln!(output, "Nothing was changed: pass --abort to abort them.")?;
         }
         Ok(())
     }

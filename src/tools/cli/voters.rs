@@ -73,16 +73,11 @@ impl AddVoter {
         }
         let values = settings.values()?;
         if !listener::has_role(&values, "controller") {
-            return Err("process.roles lacks controller: only a controller can have a vote".into());
+            return Err("process.roles does not include controller: only a controller can be a voter".into());
         }
         let listeners = listener::bound(&values, listener::Role::Controller)?;
-        let own = &listeners
-            .first()
-            .ok_or(
-                "listeners must have one with its name in \
-                                            controller.listener.names",
-            )?
-            .endpoint;
+        let own =
+            &listeners.first().ok_or("listeners must include a listener named in controller.listener.names")?.endpoint;
         let (host, port) = listener::advertised_controller(&values, &own.host, own.port)?;
         let host = if host.is_empty() { "localhost".to_owned() } else { host };
         let dirs = rules::data_dirs(&values);
@@ -103,7 +98,7 @@ impl RemoveVoter {
                 let voters = admin.describe_quorum().await?.voters;
                 let ids: Vec<NodeId> = voters.iter().map(|voter| voter.id).collect();
                 let voter = voters.iter().find(|voter| voter.id == *id);
-                voter.ok_or_else(|| format!("node {id} is no voter: the voters are {ids:?}"))?.directory_id
+                voter.ok_or_else(|| format!("node {id} is not a voter: the voters are {ids:?}"))?.directory_id
             }
         };
         if !dry_run {

@@ -32,7 +32,7 @@ pub(super) async fn run(program: &OsStr, arguments: &[OsString], broker: &Runnin
         Some(reason) = broker.died() => {
             os::terminate(pid);
             ended.await??;
-            return Err(format!("the broker has ended: {reason}").into());
+            return Err(format!("the broker has exited: {reason}").into());
         }
     };
     if status.success() { Ok(()) } else { Err(Failure::Code(os::exit_code(status))) }

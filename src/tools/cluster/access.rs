@@ -82,7 +82,7 @@ impl Access {
             access.admit(settings, *listener)?;
         }
         if has_client_certificates && !all.contains(&SecurityProtocol::Ssl) {
-            return Err("client_certificates needs the listener SSL: add protocols=['SSL']".to_owned());
+            return Err("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned());
         }
         if all.iter().any(|it| it.has_tls()) {
             let authority = certify(settings, host)?;
@@ -137,7 +137,7 @@ impl Access {
     /// A sentence if there are no users.
     pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), String> {
         if self.users.is_empty() {
-            return Err("acls needs users: without authentication no user can be recognized".to_owned());
+            return Err("acls requires users: ACLs cannot identify a client without authentication".to_owned());
         }
         if !settings.is_set("authorizer.class.name") {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
@@ -184,16 +184,16 @@ impl Access {
     /// Sets the users of a listener, by every mechanism with passwords.
     fn admit(&self, settings: &mut BrokerSettings, protocol: SecurityProtocol) -> Result<(), String> {
         if self.users.is_empty() {
-            return Err(format!("protocols has {protocol}, which needs users: pass users={{'app': 'secret'}}"));
+            return Err(format!("protocols contains {protocol}, which requires users: pass users={{'app': 'secret'}}"));
         }
         let mut options = String::new();
         for (index, (user, password)) in self.users.iter().enumerate() {
             let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
             if user.is_empty() || !user.chars().all(is_word) {
-                return Err(format!("users has {user:?}: a name must have letters, digits and _ - . @"));
+                return Err(format!("users contains {user:?}: a name may contain only letters, digits and _ - . @"));
             }
             if index > 0 && user == OWN_USER {
-                return Err(format!("users has {user:?}: that is the user of the brokers themselves"));
+                return Err(format!("users contains {user:?}: that name is reserved for the brokers"));
             }
             if password.reveal().is_empty() {
                 return Err(format!("users has an empty password for {user:?}"));
@@ -263,7 +263,7 @@ mod tests {
         settings.set("super.users", "User:boss");
         access.authorize(&mut settings).unwrap();
         assert_eq!(settings.get("super.users"), Some("User:boss;User:strandline"));
-        assert!(Access::open().authorize(&mut settings).unwrap_err().contains("acls needs users"));
+        assert!(Access::open().authorize(&mut settings).unwrap_err().contains("acls requires users"));
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl CertificateAuthority {
     pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, Certificate), String> {
         let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
         let own = Certificate::all_in(certificates).into_iter().find(|one| one.public_key == pair.der_bytes());
-        let own = own.ok_or("ca.key belongs to no certificate in ca.pem")?;
+        let own = own.ok_or("ca.key does not match any certificate in ca.pem")?;
         let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
         let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;
         let issuer = Issuer::new(of_authority(name), pair);

@@ -47,8 +47,8 @@ impl Exit {
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.signal() {
-            Some(signal) => write!(f, "signal {signal} ended its process"),
-            None => write!(f, "its process ended with exit code {}", self.code()),
+            Some(signal) => write!(f, "its process was terminated by signal {signal}"),
+            None => write!(f, "its process exited with code {}", self.code()),
         }
     }
 }

@@ -55,10 +55,13 @@ impl LocalControl {
     }
 
     async fn advance(&self, duration: &str) -> Result<(), String> {
-        let clock = self.clock.as_ref().ok_or("this cluster uses the machine's clock, which cannot be advanced")?;
+        let clock = self.clock.as_ref().ok_or("this cluster uses the system clock, which cannot be advanced")?;
         let millis = units::millis(duration).filter(|millis| (0.0..=LONGEST).contains(millis));
-        let wrong =
-            || format!("the duration is {duration:?}: it must be like 90s, 15m, 12h or 7d, and at most 100 years");
+        let wrong = || {
+            format!(
+                "the duration is {duration:?}: it must be a duration like 90s, 15m, 12h or 7d, and at most 100 years"
+            )
+        };
         clock.pass(Duration::from_millis(millis.ok_or_else(wrong)? as u64)).await;
         Ok(())
     }

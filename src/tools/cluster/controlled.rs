@@ -27,7 +27,7 @@ pub enum ControlError {
     #[error(transparent)]
     Broker(#[from] StartError),
     /// The broker ended unexpectedly.
-    #[error("the broker has ended: {0}")]
+    #[error("the broker has exited: {0}")]
     Died(String),
 }
 

@@ -75,7 +75,7 @@ impl BrokerSettings {
                     self.set(&key, &as_in_a_file(value));
                 }
                 _ if OF_JAVA.iter().any(|start| key.starts_with(start)) => {}
-                _ => tracing::warn!("the variable {name} has no effect, because {key} is no setting of a broker"),
+                _ => tracing::warn!("the variable {name} has no effect because {key} is not a broker setting"),
             }
         }
         if !self.is_set("listeners") {
@@ -171,7 +171,7 @@ fn topic(text: &str) -> Option<CreateTopic> {
     let (partitions, factor) = (parts.next()?.map_or(Ok(-1), str::parse), parts.next()?.map_or(Ok(-1), str::parse));
     let (Ok(partitions), Ok(replication_factor)) = (partitions, factor) else {
         tracing::warn!(
-            "KAFKA_CREATE_TOPICS has {text}, which is not created: it must be NAME:PARTITIONS:REPLICAS[:compact]"
+            "skipping invalid KAFKA_CREATE_TOPICS entry {text}: it must be NAME:PARTITIONS:REPLICAS[:compact]"
         );
         return None;
     };

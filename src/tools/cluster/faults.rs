@@ -212,8 +212,8 @@ impl LocalCluster {
             }
         };
         tokio::select! {
-            answer = member.runner.ask(order) => answer.ok_or(LocalError::State { id, state: "does not run" }),
-            () = ended => Err(LocalError::State { id, state: "does not run any more" }),
+            answer = member.runner.ask(order) => answer.ok_or(LocalError::State { id, state: "is not running" }),
+            () = ended => Err(LocalError::State { id, state: "is not running anymore" }),
         }
     }
 }

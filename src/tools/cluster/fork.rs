@@ -101,7 +101,7 @@ impl LocalCluster {
             () = self.clock.sleep(PATIENCE) => Some("the store is too slow".to_owned()),
         };
         if let Some(error) = error {
-            tracing::warn!(error, "folders of a closed cluster stay in the object store");
+            tracing::warn!(error, "could not remove a closed cluster's directories from the object store");
         }
         Ok(())
     }
@@ -208,7 +208,7 @@ impl LocalCluster {
             };
             let Some((parts, image)) = parts? else {
                 if self.up().is_empty() || self.clock.monotonic() >= deadline {
-                    return Err(LocalError::State { id: self.members.first().id, state: "does not run" });
+                    return Err(LocalError::State { id: self.members.first().id, state: "is not running" });
                 }
                 continue;
             };

@@ -40,7 +40,7 @@ pub(super) async fn of(broker: &Broker, conditions: &Conditions) -> Option<Strin
     if problem.is_none() {
         broker.published().await;
     }
-    problem.map(|what| format!("as broker {} sees it, {what}", broker.node().id))
+    problem.map(|what| format!("according to broker {}, {what}", broker.node().id))
 }
 
 /// Returns when the cluster is healthy; never, if the broker stops before.
@@ -112,7 +112,7 @@ fn problem(image: &Image, conditions: &Conditions) -> Option<String> {
                 return Some(format!("{name} has no leader"));
             }
             if !running.contains(&partition.leader) {
-                return Some(format!("{name} is led by {}, which does not run", partition.leader));
+                return Some(format!("{name} is led by {}, which is not running", partition.leader));
             }
             let follows = |id: &NodeId| partition.isr.contains(id) && conditions.are_connected(*id, partition.leader);
             let missing = partition.replicas.iter().find(|id| running.contains(id) && !follows(id));

@@ -64,7 +64,7 @@ impl HttpServer {
         let Some(text) = &settings.http else { return Ok(None) };
         let endpoint = listener::parse(&format!("HTTP://{text}")).map_err(|_| {
             StartError::Listeners(format!(
-                "{text:?} is not an address for HTTP: it must be HOST:PORT, as in 127.0.0.1:9644"
+                "{text:?} is not a valid HTTP address: it must be HOST:PORT, as in 127.0.0.1:9644"
             ))
         })?;
         let bound = settings.transport.bind(&endpoint.host, endpoint.port).await;
@@ -126,7 +126,7 @@ impl HttpServer {
     }
 }
 
-const NEEDS_LOGIN: &str = "there is no console here, because clients of this node need a login: run `strandline console \
+const NEEDS_LOGIN: &str = "the console is disabled because this node requires authentication: run `strandline console \
                            HOST:PORT --command-config FILE`\n";
 
 /// Returns a listener whose clients need no authentication and may do everything. Without one, the console would

@@ -26,7 +26,7 @@ pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
     match broker.tables().and_then(Tables::of) {
         Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
-        None => refuse(503, "this broker was started without tables"),
+        None => refuse(503, "this broker was started without Iceberg tables"),
     }
 }
 

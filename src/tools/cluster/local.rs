@@ -104,8 +104,7 @@ pub enum LocalError {
     },
     /// Responses of this API cannot have an error for only one topic.
     #[error(
-        "{api} cannot be refused for one topic, because its response has no error for each topic: those of {} \
-             have",
+        "{api} cannot be refused for one topic because its response has no per-topic error code (supported: {})",
         by_topic()
     )]
     CannotRefuseTopic {
@@ -135,7 +134,7 @@ pub enum LocalError {
         within: Duration,
     },
     /// The broker did not end in time.
-    #[error("broker {id} still runs after {within:?}")]
+    #[error("broker {id} is still running after {within:?}")]
     StillUp {
         /// The broker.
         id: NodeId,
@@ -290,7 +289,8 @@ impl LocalCluster {
             ports.extend(bound.ports.iter().map(|port| (*port, bound.id)));
         }
         let next_id = Roster::of(members.iter().map(|member| member.id).collect()).next;
-        let members = Members::of(members).ok_or_else(|| LocalError::Members("a cluster needs a broker".to_owned()))?;
+        let members = Members::of(members)
+            .ok_or_else(|| LocalError::Members("a cluster needs at least one broker".to_owned()))?;
         let cluster = LocalCluster {
             clock: members.first().settings.socket_clock.clone(),
             members,
@@ -476,7 +476,7 @@ impl LocalCluster {
         let member = self.member(id)?;
         let _turn = member.turn.lock().await;
         if member.state().is_up() {
-            return Err(LocalError::State { id, state: "runs already" });
+            return Err(LocalError::State { id, state: "is already running" });
         }
         let starting = async {
             let disk = member.disk.lock().await.clone();
@@ -553,7 +553,7 @@ impl LocalCluster {
 
 /// Returns an error if the broker does not run.
 pub(super) fn up(member: &Member) -> Result<(), LocalError> {
-    if member.state().is_up() { Ok(()) } else { Err(LocalError::State { id: member.id, state: "does not run" }) }
+    if member.state().is_up() { Ok(()) } else { Err(LocalError::State { id: member.id, state: "is not running" }) }
 }
 
 /// Returns the results of all futures, or the first error.

@@ -151,7 +151,7 @@ fn check_folders(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<
         if count > 1 && MetaProperties::is_in(fs, data_dir) {
             let dir = data_dir.display();
             return Err(LocalError::Members(format!(
-                "brokers is {count}, and {dir} has the data of a single broker: it must be 1"
+                "brokers is {count}, but {dir} contains the data of a single broker: it must be 1"
             )));
         }
         return Ok(());
@@ -164,5 +164,5 @@ fn check_folders(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<
 
 fn wrong_count(data_dir: &Path, count: NodeId, ids: &[NodeId]) -> LocalError {
     let (dir, have) = (data_dir.display(), ids.len().max(2));
-    LocalError::Members(format!("brokers is {count}, and {dir} has the brokers {ids:?}: it must be {have}"))
+    LocalError::Members(format!("brokers is {count}, but {dir} contains the brokers {ids:?}: it must be {have}"))
 }

@@ -96,7 +96,7 @@ impl NewCluster {
         target: &Path,
         (now, days): (Timestamp, u32),
     ) -> Result<NewCluster, String> {
-        let target = target.to_str().ok_or("the folder is not valid UTF-8")?;
+        let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
         let authority = CertificateAuthority::new(ca::NAME, Some(validity.of_authority()))?;
         let mut places: Vec<NodeAddress> = Vec::new();
@@ -110,10 +110,10 @@ impl NewCluster {
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
             let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
             if user.is_empty() || !user.chars().all(is_word) {
-                return Err(format!("user {user:?}: a name must have letters, digits and _ - . @"));
+                return Err(format!("user {user:?}: a name may contain only letters, digits and _ - . @"));
             }
             if passwords.iter().any(|(known, _)| known == user) {
-                return Err(format!("user {user} is there already: {BROKER} and {ADMIN} are always created"));
+                return Err(format!("user {user} already exists: {BROKER} and {ADMIN} are always created"));
             }
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }

@@ -51,7 +51,7 @@ impl BrokerSettings {
         if let Some((key, _)) =
             self.properties.iter().find(|(key, _)| key.starts_with(PROVIDERS) && key.contains(".param."))
         {
-            return Err(wrong(key, "parameters of providers are not supported: remove it"));
+            return Err(wrong(key, "config provider parameters are not supported: remove this setting"));
         }
         let names = self.get(PROVIDERS).unwrap_or_default().split(',').map(str::trim).filter(|name| !name.is_empty());
         let provider = |name: &str| {
@@ -82,7 +82,7 @@ impl BrokerSettings {
                 let (path, key) = parts()?;
                 let pairs = properties::read(&read(Path::new(path))?).map_err(|error| format!("{path}: {error}"))?;
                 let found = pairs.into_iter().rfind(|(known, _)| known == key);
-                found.map(|(_, value)| value).ok_or_else(|| format!("{path} lacks the key {key}"))
+                found.map(|(_, value)| value).ok_or_else(|| format!("{path} does not contain the key {key}"))
             }
             Provider::Directory => {
                 let (folder, name) = parts()?;

@@ -99,7 +99,7 @@ impl LocalCluster {
         };
         self.fill_voters(admin, Some(id)).await?;
         if let [(_, Vote::Kept(why))] = admin.retire_voters(&[id]).await?.as_slice() {
-            return Err(LocalError::Members(format!("broker {id} is empty, and keeps its vote, because {why}")));
+            return Err(LocalError::Members(format!("broker {id} is empty but remains a voter because {why}")));
         }
         self.voters.lock().retain(|voter| voter.id != id);
         self.write_roster(*next)?;

@@ -406,7 +406,7 @@ impl Apart {
         };
         let ended = tokio::select! {
             ended = ending => Ok(ended),
-            () = settings.socket_clock.sleep(ENDING) => Err(format!("its process did not end within {ENDING:?}, and was killed")),
+            () = settings.socket_clock.sleep(ENDING) => Err(format!("its process did not exit within {ENDING:?}, and was killed")),
         };
         if ended.is_err() {
             child.signal(Signal::KILL);

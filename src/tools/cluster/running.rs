@@ -154,10 +154,7 @@ impl BoundBroker {
             tracing::info!("{notice}");
         }
         if !settings.foreign.is_empty() {
-            tracing::warn!(
-                keys = settings.foreign.join(","),
-                "the properties file has keys that Kafka does not have: they have no effect"
-            );
+            tracing::warn!(keys = settings.foreign.join(","), "ignoring unknown keys in the properties file");
         }
         let warnings = nodes::review(&properties, settings.socket_clock.now());
         for warning in warnings.map_err(|error| StartError::Listeners(error.0))? {
@@ -318,7 +315,7 @@ fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
         let reason = match lost {
             Some(lost) => lost.await.map(|error| error.to_string()),
             None => tokio::select! {
-                failure = failing => failure.map(|failure| format!("its disk failed, and others can lead: {failure}")),
+                failure = failing => failure.map(|failure| format!("its disk failed, and other brokers can take over: {failure}")),
                 reason = superseded => reason,
             },
         };
@@ -497,8 +494,7 @@ fn advertised_endpoints(properties: &Values, clients: &[Server]) -> Result<Vec<B
         let host = match (everywhere, properties.is_set(key::ADVERTISED_LISTENERS)) {
             (true, true) if !endpoint.host.is_empty() => {
                 return Err(format!(
-                    "advertised.listeners has {}: it must be an address to which clients can \
-                                    connect",
+                    "advertised.listeners contains {}: it must be an address that clients can connect to",
                     endpoint.host
                 ));
             }
@@ -513,7 +509,7 @@ fn advertised_endpoints(properties: &Values, clients: &[Server]) -> Result<Vec<B
         });
     }
     if endpoints.is_empty() {
-        return Err("advertised.listeners has none of the listeners: it must have at least one".to_owned());
+        return Err("advertised.listeners must include at least one of the configured listeners".to_owned());
     }
     Ok(endpoints)
 }

@@ -168,7 +168,7 @@ async fn accept(listener: Box<dyn Listener>, served: Arc<Served>, shutdown: Shut
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "could not accept a connection over HTTP");
+                tracing::debug!(%error, "could not accept an HTTP connection");
                 tokio::select! {
                     () = served.clock.sleep(RETRY) => continue,
                     () = shutdown.begun() => return,
@@ -191,7 +191,7 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdow
     };
     let (stream, user) = match secured {
         Ok(secured) => secured,
-        Err(error) => return tracing::info!(%peer, %error, "a client over HTTP failed its TLS handshake"),
+        Err(error) => return tracing::info!(%peer, %error, "an HTTP client failed its TLS handshake"),
     };
     let client = Client { peer, user: user.map(Principal::user), known: Mutex::default() };
     let service =

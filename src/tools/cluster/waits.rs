@@ -66,7 +66,7 @@ impl LocalCluster {
     async fn problem(&self) -> Option<String> {
         let up = self.up();
         if up.is_empty() {
-            return Some("no broker runs".to_owned());
+            return Some("no broker is running".to_owned());
         }
         if let Some(paused) = up.iter().find(|member| member.state() == BrokerState::Paused) {
             return Some(format!("broker {} is paused", paused.id));
@@ -75,7 +75,7 @@ impl LocalCluster {
         let asking = up.iter().map(|member| async {
             match member.runner.ask(order.clone()).await {
                 Some(Answer::Problem(problem)) => problem,
-                _ => Some(format!("broker {} has ended", member.id)),
+                _ => Some(format!("broker {} has exited", member.id)),
             }
         });
         futures_util::future::join_all(asking).await.into_iter().flatten().next()

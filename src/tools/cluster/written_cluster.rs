@@ -78,7 +78,7 @@ impl<'a> WrittenCluster<'a> {
         }
         if cluster.nodes.is_empty() {
             return Err(format!(
-                "{} has no folder such as node-1: name one that strandline init wrote",
+                "{} contains no node directory such as node-1: specify a directory created by strandline init",
                 folder.display()
             ));
         }
@@ -161,7 +161,7 @@ impl<'a> WrittenCluster<'a> {
         for WrittenNode { id, .. } in &self.nodes {
             let chain = Certificate::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
             if chain.first().is_none_or(|certificate| certificate.issuer != own.subject) {
-                return Err(format!("the certificate of node {id} is still that of an old CA: use --renew first"));
+                return Err(format!("the certificate of node {id} is still signed by an old CA: use --renew first"));
             }
         }
         let block = authority.certificate.split_inclusive(END).find(|block| Certificate::all_in(block).contains(&own));
@@ -190,8 +190,12 @@ impl<'a> WrittenCluster<'a> {
         let read =
             |node: &WrittenNode| MetaProperties::read(self.fs, &self.folder.join(format!("node-{}/data", node.id)));
         let meta = self.nodes.iter().find_map(|node| read(node).ok()?);
-        let missing =
-            || format!("no node in {} has data/meta.properties: copy that of one node there", self.folder.display());
+        let missing = || {
+            format!(
+                "no node in {} has data/meta.properties: copy that file from one of the nodes",
+                self.folder.display()
+            )
+        };
         meta.map(|meta| meta.cluster_id).ok_or_else(missing)
     }
 

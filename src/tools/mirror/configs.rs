@@ -114,7 +114,7 @@ impl Plan {
             let may_be_override = keeps_overrides && !taken_before.contains(name.as_str());
             if let Some(here) = copy.own(name).filter(|_| may_be_override) {
                 if here != value {
-                    let reason = format!("it is {here} here");
+                    let reason = format!("it is {here} on the target");
                     plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
                 }
                 continue;
@@ -165,7 +165,7 @@ fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
     }
     match strandline_config::check(&Owner::topic(topic), name, value) {
         Ok((_, parsed)) => Ok(parsed.text().unwrap_or_default()),
-        Err(ConfigError::Invalid { must, .. }) => Err(format!("here it must be {must}")),
+        Err(ConfigError::Invalid { must, .. }) => Err(format!("on the target it must be {must}")),
         Err(_) => Err("Strandline does not support it".to_owned()),
     }
 }
@@ -259,7 +259,7 @@ mod tests {
         let [unknown, small] = &plan.left_out[..] else { panic!("{plan:?}") };
         assert_eq!(unknown.reason, "Strandline does not support it");
         assert_eq!(small.config, "segment.bytes=1024");
-        assert!(small.reason.starts_with("here it must be"), "{small:?}");
+        assert!(small.reason.starts_with("on the target it must be"), "{small:?}");
     }
 
     #[test]

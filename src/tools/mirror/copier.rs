@@ -219,7 +219,7 @@ impl Run {
             let range = (answer.log_start_offset, answer.mirror_end);
             let problem = || {
                 let reason = answer.error_message.as_deref().unwrap_or(answer.error_code.message());
-                format!("the target refuses the records of {}: {reason}", ticket.id)
+                format!("the target rejected the records of {}: {reason}", ticket.id)
             };
             match answer.error_code {
                 ErrorCode::NONE => {

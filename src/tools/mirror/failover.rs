@@ -86,7 +86,7 @@ fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, Mirr
     let unknown = named.into_iter().flatten().filter(|name| copies.state(name).is_none()).map(|name| {
         let sentence = match copies.configs.get(name) {
             Some(Err(error)) => format!("the target: {error}"),
-            _ => format!("topic {name:?} is not a mirror topic here"),
+            _ => format!("topic {name:?} is not a mirror topic on the target"),
         };
         (name.clone(), sentence)
     });
@@ -122,7 +122,7 @@ async fn freeze(
         let now = Copies::read(target, |name| refused.contains_key(name)).await?;
         refused.retain(|name, _| now.state(name) == Some(MIRRORING));
         for (name, error) in &refused {
-            tracing::warn!("the offsets of the failover of topic {name:?} are not recorded: {error}");
+            tracing::warn!("could not record the failover offsets of topic {name:?}: {error}");
         }
         writable::stop(target, &Vec::from_iter(refused.into_keys())).await?;
     }
@@ -144,7 +144,7 @@ async fn record_ends(target: &Admin, mut left: Vec<String>) -> Result<BTreeMap<S
                 Report::Ends(found) => drop(ends.insert(name, found)),
                 Report::Stopped => {}
                 Report::Waiting(index) => {
-                    waiting.insert(name, format!("partition {index} has no leader whose replicas all have its end"));
+                    waiting.insert(name, format!("partition {index} has no leader with fully caught-up replicas"));
                 }
                 Report::Forbidden => drop(failures.insert(name, "the target's user needs Write on it".to_owned())),
             }
@@ -184,11 +184,11 @@ async fn stop_at(
             Some(copy) if copy.state() == Some(STOPPING) && partitions == Some(ends.len()) => {
                 edits.insert(name.clone(), stopped_at(copy, ends));
             }
-            _ => drop(problems.insert(name.clone(), "a broker has outdated metadata of it".to_owned())),
+            _ => drop(problems.insert(name.clone(), "a broker has outdated metadata for it".to_owned())),
         }
     }
     for (name, error) in configs::alter(target, &edits).await? {
-        problems.insert(name, format!("the target refuses the change ({error})"));
+        problems.insert(name, format!("the target rejected the change ({error})"));
     }
     Ok(problems)
 }

@@ -133,7 +133,7 @@ impl Run {
     fn left_out(&self, group: &str, (side, operation): (&str, &str), error: &ClientError) {
         let reason = match error.code() {
             Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => format!("the {side}'s user needs {operation} on it"),
-            _ => format!("the {side} refuses it: {error}"),
+            _ => format!("the {side} rejected it: {error}"),
         };
         self.warn_once(format!("group {group:?} is not copied: {reason}"));
         self.progress.lock().refused_groups.insert(group.to_owned(), reason);
@@ -173,7 +173,7 @@ impl Run {
         while let Some((id, stable)) = self.first_behind(marks) {
             if let Some(stable) = stable.filter(|_| clock.monotonic() >= patience) {
                 self.warn_once(format!(
-                    "the mirror waits for an open transaction at offset {stable} of {id} in the source"
+                    "the mirror is waiting for an open transaction at offset {stable} of {id} in the source"
                 ));
             }
             clock.sleep(POLL).await;
@@ -210,7 +210,7 @@ impl Run {
             lanes.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
         };
         for (topic, error) in configs::alter(&self.mirror.target, &due).await? {
-            self.warn_once(format!("could not save when topic {topic:?} was in sync: {error}"));
+            self.warn_once(format!("could not save the last sync time of topic {topic:?}: {error}"));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use strandline_record::BatchError;
 use super::plain::{self, Plain};
 
 /// The advice after a failure that only a new copy mends.
-pub(super) const COPY_AGAIN: &str = "delete the topic here to copy it again";
+pub(super) const COPY_AGAIN: &str = "delete the topic on the target to copy it again";
 /// How long a lane waits after an error.
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -232,7 +232,8 @@ impl Lane {
     }
 
     fn lost(&mut self, id: &TopicPartition, from: Offset) {
-        let problem = format!("the source has lost the records of {id} from offset {from} on, which the copy has");
+        let problem =
+            format!("the source has lost the records of {id} from offset {from} onward, which were already copied");
         self.failure = Some(format!("{problem}: {COPY_AGAIN}"));
     }
 
@@ -265,7 +266,7 @@ impl Lane {
         match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), (from, stable)) {
             Ok(plain) => self.add(id, plain, sent),
             Err(BatchError::Magic { base_offset, .. }) => {
-                let problem = format!("{id} has records in a format before Kafka 0.11 at offset {base_offset}");
+                let problem = format!("{id} has records in a format older than Kafka 0.11 at offset {base_offset}");
                 self.failure = Some(format!("{problem}: {COPY_AGAIN}, with a --start after them"));
             }
             Err(error) => self.failure = Some(format!("the source's {id} cannot be read: {error}")),

@@ -48,8 +48,9 @@ impl Mirror {
                 never = run.keep_surveying() => match never {},
                 ends = run.settle(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
-                    let late = format!("nothing was promoted, because {timeout:?} were too short: the source's ends must \
-                                        stay the same for {QUIET:?}, and then the groups are copied");
+                    let late = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
+                                        source's end offsets must be stable for {QUIET:?} before the groups are \
+                                        copied");
                     return Err(problems.lock().clone().err().unwrap_or(MirrorError::Clusters(late)));
                 }
             };
@@ -69,8 +70,12 @@ impl Mirror {
             let mut late: BTreeMap<String, String> = BTreeMap::new();
             for (id, end) in BTreeMap::from_iter(later) {
                 let Some(copied) = ends.get(&id).filter(|copied| **copied < end) else { continue };
-                let first =
-                    || format!("topic {:?} is promoted, but the source got late records that it may lack:", id.topic);
+                let first = || {
+                    format!(
+                        "topic {:?} is promoted, but the source received late records that may not have been copied:",
+                        id.topic
+                    )
+                };
                 let offsets = format!(" offsets {copied} to {} of partition {}.", end - 1, id.partition);
                 late.entry(id.topic.clone()).or_insert_with(first).push_str(&offsets);
             }
@@ -79,7 +84,8 @@ impl Mirror {
             let mut summary = run.summary().await;
             for name in run.failed_by(Cause::Deleted) {
                 summary.left_out.push(format!(
-                    "the promotion of topic {name:?}, which was deleted on the source: delete it here, or fail it over"
+                    "the promotion of topic {name:?}, which was deleted on the source: delete it on the target, or \
+                     fail it over"
                 ));
             }
             Ok(Promoted { topics: promoted, summary })
@@ -90,10 +96,13 @@ impl Mirror {
     async fn warn_of_clients(&self, groups: &Groups) {
         for (id, group) in groups {
             if group.is_active {
-                tracing::warn!("group {id:?} still has members on the source: what they commit there is not copied");
+                tracing::warn!("group {id:?} still has members on the source: their commits there are not copied");
             }
             if let Some(partition) = self.further_here(id, group).await.first() {
-                tracing::warn!("group {id:?} is further here than on the source in {partition}, and stays there");
+                tracing::warn!(
+                    "group {id:?} is further ahead on the target than on the source in {partition}, so its offset is \
+                     unchanged"
+                );
             }
         }
     }
@@ -164,13 +173,13 @@ impl Run {
                 }
             }
             let problem = match (open, behind) {
-                _ if moved.contains_key(name) => "is still written on the source".to_owned(),
+                _ if moved.contains_key(name) => "is still receiving writes on the source".to_owned(),
                 (Some((offset, index)), _) => {
                     format!("has an open transaction at offset {offset} of partition {index}")
                 }
                 (_, Some(count)) => format!("is {count} offsets behind"),
-                _ if *state == State::Pending => "is not created here yet".to_owned(),
-                _ if *state == State::Stopping => "is in a failover that has not ended: run it again".to_owned(),
+                _ if *state == State::Pending => "does not exist on the target yet".to_owned(),
+                _ if *state == State::Stopping => "has an unfinished failover: run it again".to_owned(),
                 _ => continue,
             };
             problems.insert(name.clone(), format!("topic {name:?} {problem}"));

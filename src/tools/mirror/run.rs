@@ -102,7 +102,8 @@ impl Mirror {
             run.check_taken()?;
             if run.lacks_history() {
                 run.warn_once(
-                    "the target refuses mirror.origin, which jobs need after several moves: upgrade it".to_owned(),
+                    "the target rejected mirror.origin, which jobs need after repeated migrations: upgrade it"
+                        .to_owned(),
                 );
             }
             if self.options.has_groups
@@ -156,7 +157,7 @@ impl Mirror {
                 while let Some(id) = unknown() {
                     if self.clock().monotonic() >= deadline {
                         return Err(MirrorError::Clusters(format!(
-                            "a leader of {id} has not answered within {STATUS:?}"
+                            "a leader of {id} did not respond within {STATUS:?}"
                         )));
                     }
                     self.clock().sleep(POLL).await;

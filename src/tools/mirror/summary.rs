@@ -38,7 +38,9 @@ fn listed(noun: &str, names: &[&str]) -> String {
 /// Returns the sentence for things that the source does not list.
 fn unlisted(things: &str, error: &ClientError) -> String {
     match error.code() {
-        Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => format!("any {things}: the source's user may not list them"),
+        Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+            format!("any {things}: the source's user is not authorized to list them")
+        }
         _ => format!("any {things}: the source does not list them ({error})"),
     }
 }
@@ -73,15 +75,18 @@ impl Mirror {
             Ok(users) if users.is_empty() => {}
             Ok(users) => {
                 let names: Vec<&str> = users.iter().map(String::as_str).collect();
-                sentences.push(format!("{}: no cluster returns passwords, so set them here", listed("user", &names)));
+                sentences.push(format!(
+                    "{}: passwords cannot be read from a cluster, so set them on the target",
+                    listed("user", &names)
+                ));
             }
             Err(sentence) => sentences.push(sentence),
         }
         for (noun, count) in [("ACL", acls), ("quota", quotas)] {
             match count {
                 Ok(0) => {}
-                Ok(1) => sentences.push(format!("1 {noun}: a mirror with --acls copies it")),
-                Ok(count) => sentences.push(format!("{count} {noun}s: a mirror with --acls copies them")),
+                Ok(1) => sentences.push(format!("1 {noun}: pass --acls to copy it")),
+                Ok(count) => sentences.push(format!("{count} {noun}s: pass --acls to copy them")),
                 Err(sentence) => sentences.push(sentence),
             }
         }
@@ -104,11 +109,11 @@ impl Run {
         if self.mirror.options.has_groups {
             match self.mirror.groups_here().await {
                 Ok(groups) => summary.groups = groups,
-                Err(error) => summary.left_out.push(format!("perhaps groups, which could not be listed: {error}")),
+                Err(error) => summary.left_out.push(format!("any groups, which could not be listed: {error}")),
             }
             summary.left_out.extend(self.mirror.hidden_groups().await);
         } else {
-            summary.left_out.push("the offsets of groups, because of --no-groups".to_owned());
+            summary.left_out.push("group offsets, because of --no-groups".to_owned());
         }
         summary.left_out.extend(self.lacking_groups_and_configs());
         summary.left_out.extend(self.mirror.lacking_access().await);

@@ -113,7 +113,7 @@ fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> Sta
         // Another process was faster, or the next survey succeeds.
         Some(ErrorCode::TOPIC_ALREADY_EXISTS | ErrorCode::INVALID_PARTITIONS) => State::Pending,
         _ if error.retriable() => State::Pending,
-        _ => State::Failed(format!("the {side} refuses topic {topic:?}: {error}")),
+        _ => State::Failed(format!("the {side} rejected topic {topic:?}: {error}")),
     }
 }
 
@@ -123,12 +123,12 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
         None if name == SCHEMAS => {
             let sentence = format!(
-                "topic {name:?} exists here and is not a mirror topic, so the ids in the copied records would mean other \
-                 schemas: {COPY_AGAIN}, or leave it out with --no-schemas"
+                "topic {name:?} exists on the target and is not a mirror topic, so the ids in the copied records \
+                 would refer to different schemas: {COPY_AGAIN}, or exclude it with --no-schemas"
             );
             return failed(sentence, Some(Cause::Taken));
         }
-        None => ("exists here and is not a mirror topic".to_owned(), Some(Cause::Taken)),
+        None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::Taken)),
         Some((of, _)) if of != cluster_id => {
             (format!("is a mirror of cluster {of}, but the source is cluster {cluster_id}"), Some(Cause::Taken))
         }
@@ -138,9 +138,9 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
             return None;
         }
         Some(_) if copy.state() != Some(MIRRORING) => {
-            ("is writable here, and was created again on the source".to_owned(), Some(Cause::Taken))
+            ("is writable on the target and was recreated on the source".to_owned(), Some(Cause::Taken))
         }
-        Some(_) => ("was created again on the source".to_owned(), None),
+        Some(_) => ("was recreated on the source".to_owned(), None),
     };
     failed(format!("topic {name:?} {problem}: {COPY_AGAIN}"), cause)
 }
@@ -218,8 +218,9 @@ impl Mirror {
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut lacking.topics) {
                 let sentence = format!(
-                    "topic {:?} is not copied, because {SCHEMAS:?} is writable here, so the ids in its records may mean other \
-                     schemas: if it has no schemas, or both registries agree, use --no-schemas",
+                    "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
+                     records may refer to different schemas: if it has no schemas, or both registries agree, use \
+                     --no-schemas",
                     topic.name
                 );
                 found.insert(topic.name, State::Failed(sentence).into());
@@ -355,7 +356,8 @@ impl Mirror {
         match self.target.create_topics(&[topic], true).await.map_err(MirrorError::Target)?.pop() {
             Some((_, Err(error))) if error.code() == Some(ErrorCode::INVALID_CONFIG) => {
                 Err(MirrorError::Clusters(format!(
-                    "the target has no mirror topics: all its brokers must be Strandline, in a version that has them ({error})"
+                    "the target does not support mirror topics: all its brokers must run a Strandline version that \
+                     supports them ({error})"
                 )))
             }
             _ => Ok(()),

@@ -41,10 +41,10 @@ pub struct Adopted {
 /// The kinds of clients that have keys of their own.
 const KINDS: [Scope; 3] = [Scope::Producer, Scope::Consumer, Scope::Admin];
 
-const REGISTRY: &str = "they are for serializers with a schema registry";
-const SERIALIZERS: &str = "keys and values are bytes here";
-const PLUGINS: &str = "they are for code that is not loaded here";
-const TUNING: &str = "they are for parts of another client";
+const REGISTRY: &str = "they are for schema registry serializers";
+const SERIALIZERS: &str = "this client treats keys and values as bytes";
+const PLUGINS: &str = "they are for plugins that this client does not load";
+const TUNING: &str = "they are specific to another client library";
 const KERBEROS: &str = "they are for brokers, or for the Kerberos binding of another client";
 const STREAMS: &str = "they are for Kafka Streams, Connect or a framework";
 
@@ -154,20 +154,17 @@ const REFUSED: &[(&str, &[&str], &str)] = &[
     (
         "partitioner",
         &["murmur2", "murmur2_random"],
-        "keys would map to other partitions here: choose them with send(partition=...)",
+        "keys would map to different partitions in this client: choose them with send(partition=...)",
     ),
     (
         "enable.auto.offset.store",
         &["true"],
-        "offsets of returned messages are committed here: set enable.auto.commit=false, and commit processed messages",
+        "this client commits the offsets of all returned messages: set enable.auto.commit=false, and commit \
+         processed messages",
     ),
-    (
-        "consumer.timeout.ms",
-        &["inf"],
-        "iteration does not end here after a time: use stop_at_end, or poll with a timeout",
-    ),
-    ("ssl.crl.location", &[], "lists of revoked certificates are not read here"),
-    ("ssl.crlfile", &[], "lists of revoked certificates are not read here"),
+    ("consumer.timeout.ms", &["inf"], "iteration does not time out: use stop_at_end, or poll with a timeout"),
+    ("ssl.crl.location", &[], "certificate revocation lists are not supported"),
+    ("ssl.crlfile", &[], "certificate revocation lists are not supported"),
     ("socks5.proxy", &[], "connections through a proxy are not supported"),
 ];
 
@@ -322,9 +319,9 @@ mod tests {
         assert_eq!(
             found.notices,
             [
-                "key.deserializer has no effect on the consumer: keys and values are bytes here",
-                "normalize.schemas, use.latest.version have no effect on the consumer: they are for serializers with a \
-                 schema registry",
+                "key.deserializer has no effect on the consumer: this client treats keys and values as bytes",
+                "normalize.schemas, use.latest.version have no effect on the consumer: they are for \
+                 schema registry serializers",
                 "linger.ms has no effect on the consumer: it is for another kind of client",
                 "com.example.team has no effect on the consumer: no Kafka client has such a setting",
             ]
@@ -336,7 +333,7 @@ mod tests {
     fn what_would_change_the_result_is_refused() {
         for (name, value, expected) in [
             ("max.poll.record", "5", "did you mean max.poll.records?"),
-            ("ssl.truststore.path", "x", "is not a key"),
+            ("ssl.truststore.path", "x", "is not a valid setting"),
             ("partitioner", "consistent", "send(partition=...)"),
             ("enable.auto.offset.store", "False", "enable.auto.commit=false"),
         ] {
@@ -345,6 +342,6 @@ mod tests {
         }
         assert_eq!(adopted(Scope::Producer, &[("partitioner", "murmur2_random")]), Ok(Adopted::default()));
         let own = adopt(Scope::Consumer, Origin::Own, [("polling", "5")]).unwrap_err();
-        assert_eq!(own.to_string(), "polling is not a key of the consumer");
+        assert_eq!(own.to_string(), "polling is not a valid setting for the consumer");
     }
 }

@@ -64,7 +64,8 @@ pub fn patterns(values: &Values) -> Result<Vec<(Trait, Regex)>, String> {
         let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(LARGEST_PATTERN).build();
         // The text of the error draws the pattern in several lines, and ends with the reason.
         let reason = |error: regex::Error| error.to_string().lines().last().map(str::to_owned).unwrap_or_default();
-        let regex = regex.map_err(|error| wrong(format!("its pattern is no regular expression: {}", reason(error))))?;
+        let regex = regex
+            .map_err(|error| wrong(format!("its pattern is not a valid regular expression: {}", reason(error))))?;
         Ok((*of, regex))
     };
     values.get(MATCH).iter().map(pattern).collect()

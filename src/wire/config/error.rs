@@ -39,7 +39,7 @@ impl fmt::Display for Owner {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no such key.
-    #[error("{name} is not a key of {owner}{}", nearest.map(|key| format!(": did you mean {key}?")).unwrap_or_default())]
+    #[error("{name} is not a valid setting for {owner}{}", nearest.map(|key| format!(": did you mean {key}?")).unwrap_or_default())]
     Unknown {
         /// The owner of the configuration.
         owner: Owner,
@@ -49,7 +49,7 @@ pub enum ConfigError {
         nearest: Option<&'static str>,
     },
     /// The value is not valid for the key.
-    #[error("{key} of {owner} is {value}: {must}")]
+    #[error("{key} for {owner} is {value}: {must}")]
     Invalid {
         /// The owner of the configuration.
         owner: Owner,
@@ -62,7 +62,7 @@ pub enum ConfigError {
     },
     /// The key is Kafka's, and is not supported yet.
     #[error(
-        "{key} of {owner} is {value}: this {} does not support it yet; leave it out, or set its default ({default})",
+        "{key} for {owner} is {value}: this {} does not support it yet; remove it or use the default ({default})",
         if matches!(owner.scope, Scope::Broker | Scope::Topic | Scope::Group) { "broker" } else { "client" }
     )]
     NotHonoured {
@@ -76,7 +76,7 @@ pub enum ConfigError {
         default: String,
     },
     /// A setting of another client that has no equivalent, and whose value matters.
-    #[error("{name} is a setting that {owner} does not have: {instead}")]
+    #[error("{name} is not supported by {owner}: {instead}")]
     Foreign {
         /// The owner of the configuration.
         owner: Owner,
@@ -86,7 +86,7 @@ pub enum ConfigError {
         instead: &'static str,
     },
     /// The key has no default and no value.
-    #[error("{key} of {owner} is not set, and it has no default")]
+    #[error("{key} for {owner} is required but not set")]
     Missing {
         /// The owner of the configuration.
         owner: Owner,
@@ -94,7 +94,7 @@ pub enum ConfigError {
         key: &'static str,
     },
     /// The key can only change with a restart.
-    #[error("{key} of {owner} cannot change while the broker runs: set it in the properties file and restart")]
+    #[error("{key} for {owner} cannot change while the broker is running: set it in the properties file and restart")]
     ReadOnly {
         /// The owner of the configuration.
         owner: Owner,
@@ -110,7 +110,7 @@ pub enum ConfigError {
         sentence: String,
     },
     /// Only a list can be appended to or subtracted from.
-    #[error("{key} of {owner} is not a list: it can be set or deleted, not appended to or subtracted from")]
+    #[error("{key} for {owner} is not a list: it can be set or deleted, not appended to or subtracted from")]
     NotAList {
         /// The owner of the configuration.
         owner: Owner,

@@ -156,7 +156,9 @@ pub fn bound(values: &Values, role: Role) -> Result<Vec<ListenerSpec>, String> {
             (None, Role::Controller) => SecurityProtocol::Plaintext,
             (None, Role::Client) => {
                 let name = &endpoint.name;
-                return Err(format!("listener.security.protocol.map lacks listener {name}: add {name}:PLAINTEXT"));
+                return Err(format!(
+                    "listener.security.protocol.map has no entry for listener {name}: add {name}:PLAINTEXT"
+                ));
             }
         };
         specs.push(ListenerSpec { endpoint, role, protocol });
@@ -185,9 +187,9 @@ fn of_service(values: &Values, key: Key<Option<Text>>) -> Result<Option<Listener
         _ => endpoint.name,
     };
     let known = protocols(values)?.get(&endpoint.name).copied();
-    let protocol = known
-        .or_else(|| SecurityProtocol::named(&endpoint.name))
-        .ok_or_else(|| format!("{name} is {text}: {} is no name in listener.security.protocol.map", endpoint.name))?;
+    let protocol = known.or_else(|| SecurityProtocol::named(&endpoint.name)).ok_or_else(|| {
+        format!("{name} is {text}: {} is not defined in listener.security.protocol.map", endpoint.name)
+    })?;
     Ok(Some(ListenerSpec { endpoint, role: Role::Client, protocol }))
 }
 
@@ -197,7 +199,7 @@ pub fn voters(values: &Values) -> Result<Vec<(i32, String, u16)>, String> {
 }
 
 fn voter(text: &str) -> Result<(i32, String, u16), String> {
-    let must = || format!("controller.quorum.voters has {text}: it must be id@host:port, as in 1@localhost:9093");
+    let must = || format!("controller.quorum.voters contains {text}: it must be id@host:port, as in 1@localhost:9093");
     let (id, at) = text.split_once('@').ok_or_else(must)?;
     match (id.parse(), place(at)) {
         (Ok(id), Some((host, port))) if id >= 0 => Ok((id, host, port)),
@@ -223,8 +225,9 @@ pub fn advertised_controller(values: &Values, host: &str, port: u16) -> Result<(
 pub fn bootstrap_servers(values: &Values) -> Result<Vec<(String, u16)>, String> {
     let servers = values.get(broker::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS);
     let server = |text: &String| {
-        let must =
-            || format!("controller.quorum.bootstrap.servers has {text}: it must be host:port, as in localhost:9093");
+        let must = || {
+            format!("controller.quorum.bootstrap.servers contains {text}: it must be host:port, as in localhost:9093")
+        };
         place(text).ok_or_else(must)
     };
     servers.iter().map(server).collect()
@@ -288,7 +291,9 @@ fn protocols(values: &Values) -> Result<HashMap<String, SecurityProtocol>, Strin
         };
         pair.split_once(':').and_then(known).ok_or_else(|| {
             let all = SecurityProtocol::ALL.map(SecurityProtocol::name).join(", ");
-            format!("listener.security.protocol.map has {pair}: each entry must be NAME:PROTOCOL, with one of {all}")
+            format!(
+                "listener.security.protocol.map contains {pair}: each entry must be NAME:PROTOCOL, with one of {all}"
+            )
         })
     };
     super::value::split_list(&text).iter().map(pair).collect()
@@ -306,7 +311,7 @@ pub fn inter_broker(values: &Values) -> Result<String, String> {
         let clients = bound(values, Role::Client)?;
         let found = clients.into_iter().find(|spec| spec.protocol.name() == wanted);
         return found.map(|spec| spec.endpoint.name).ok_or_else(|| {
-            format!("security.inter.broker.protocol is {wanted}: listeners must have one with this protocol")
+            format!("security.inter.broker.protocol is {wanted}: listeners must include a listener with this protocol")
         });
     }
     let advertised = advertised(values)?;
@@ -330,8 +335,8 @@ fn try_check(values: &Values) -> Result<(), String> {
     if !has_role(values, "broker") {
         return match bound.first() {
             Some(endpoint) => Err(format!(
-                "listeners has {endpoint} and process.roles is controller: without the role broker, all listeners must \
-                 be in controller.listener.names"
+                "listeners contains {endpoint} and process.roles is controller: without the broker role, all \
+                 listeners must be in controller.listener.names"
             )),
             None => Ok(()),
         };
@@ -342,23 +347,24 @@ fn try_check(values: &Values) -> Result<(), String> {
     for (index, endpoint) in bound.iter().enumerate() {
         for other in &bound[..index] {
             if other.name == endpoint.name {
-                return Err(format!("listeners has {other} and {endpoint}: they must have different names"));
+                return Err(format!("listeners contains {other} and {endpoint}: they must have different names"));
             }
             let same_host = other.host == endpoint.host || other.host.is_empty() || endpoint.host.is_empty();
             if other.port == endpoint.port && endpoint.port != 0 && same_host {
-                return Err(format!("listeners has {other} and {endpoint}: they must have different ports"));
+                return Err(format!("listeners contains {other} and {endpoint}: they must have different ports"));
             }
         }
     }
     for endpoint in advertised(values)? {
         if !bound.iter().any(|known| known.name == endpoint.name) {
-            return Err(format!("advertised.listeners has {endpoint}: listeners must have one with the same name"));
+            return Err(format!(
+                "advertised.listeners contains {endpoint}: listeners must include a listener with the same name"
+            ));
         }
         let everywhere = endpoint.host == "0.0.0.0" || endpoint.host == "::";
         if everywhere && values.is_set(broker::ADVERTISED_LISTENERS) {
             return Err(format!(
-                "advertised.listeners has {endpoint}: it must have an address to which clients can \
-                                connect"
+                "advertised.listeners contains {endpoint}: it must be an address that clients can connect to"
             ));
         }
     }

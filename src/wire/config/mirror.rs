@@ -106,13 +106,13 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
     if let (Some(known), Some(wanted)) = (before.get(MIRROR_FAILOVERS), after.get(MIRROR_FAILOVERS))
         && !format!("{wanted},").starts_with(&format!("{known},"))
     {
-        return Err(format!("mirror.failovers is {known}: it can only get further entries"));
+        return Err(format!("mirror.failovers is {known}: entries can only be appended"));
     }
     let is_same_source = before.get(MIRROR_SOURCE) == after.get(MIRROR_SOURCE);
     match (mirrored_cluster(before), mirrored_cluster(after)) {
         (Some(_), _) if !is_same_source => {
             let advice = "change its other configs one by one, or run strandline mirror promote";
-            Err(format!("mirror.source and mirror.state of a mirror topic must stay: {advice}"))
+            Err(format!("mirror.source and mirror.state of a mirror topic must be preserved: {advice}"))
         }
         (None, Some(_)) => {
             let state = after.get(MIRROR_STATE).unwrap_or_default();
@@ -128,5 +128,5 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
 /// Returns the violated rule of a mirror topic.
 pub(super) fn rules(values: &Values) -> Option<String> {
     let is_half = values.get(MIRROR_SOURCE).is_some() != values.get(MIRROR_STATE).is_some();
-    is_half.then(|| "mirror.source and mirror.state belong together: leave both to strandline mirror".to_owned())
+    is_half.then(|| "mirror.source and mirror.state must be set together: let strandline mirror manage both".to_owned())
 }

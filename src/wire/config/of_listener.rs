@@ -53,11 +53,11 @@ pub(super) fn add(
         Source::StaticBroker => {}
         _ if def.update != Update::PerListener => {
             return refuse(format!(
-                "{name} cannot change while the broker runs: set it in the properties file and restart"
+                "{name} cannot change while the broker is running: set it in the properties file and restart"
             ));
         }
         Source::DynamicBroker => {}
-        _ => return refuse(format!("{name} cannot be set for all brokers at once: set it for each broker")),
+        _ => return refuse(format!("{name} cannot be set cluster-wide: set it for each broker")),
     }
     values.insert((name, source), value);
     Ok(())

@@ -19,8 +19,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     }
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     if let Some((line, _)) = logical_lines(&text).into_iter().find(|(_, logical)| !logical.is_ascii()) {
-        let sentence =
-            "a character that is not ASCII, in an encoding that the file does not name: save the file as UTF-8";
+        let sentence = "non-ASCII character in an unknown encoding: save the file as UTF-8";
         return Err(ConfigError::Syntax { line, sentence: sentence.to_owned() });
     }
     parse(&text)
@@ -133,7 +132,7 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
     }
     String::from_utf16(&units).map_err(|_| ConfigError::Syntax {
         line,
-        sentence: "half of a surrogate pair: a character past \\uFFFF takes two \\u escapes".to_owned(),
+        sentence: "incomplete surrogate pair: a character past \\uFFFF requires two \\u escapes".to_owned(),
     })
 }
 
@@ -185,7 +184,7 @@ mod tests {
         let sentence = |text: &str| parse(text).unwrap_err().to_string();
         assert_eq!(sentence("a=1\n\nb=\\u00"), "line 3: \\u00 is not a character: \\u takes four hexadecimal digits");
         assert_eq!(sentence("\n = x"), "line 2: no key before \"= x\"");
-        assert!(sentence("a=\\uD83D").starts_with("line 1: half of a surrogate pair"));
+        assert!(sentence("a=\\uD83D").starts_with("line 1: incomplete surrogate pair"));
     }
 
     #[test]
@@ -208,7 +207,7 @@ mod tests {
         }
         assert_eq!(read(b"# Gr\xF6\xDFe\nnode.id=1").unwrap(), [pair("node.id", "1")]);
         let error = read(b"node.id=1\nlog.dirs=gr\xF6\xDFe").unwrap_err().to_string();
-        assert!(error.starts_with("line 2: a character that is not ASCII") && error.ends_with("UTF-8"), "{error}");
+        assert!(error.starts_with("line 2: non-ASCII character") && error.ends_with("UTF-8"), "{error}");
     }
 
     proptest::proptest! {

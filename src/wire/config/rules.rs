@@ -13,7 +13,7 @@ use super::{broker, bucket, client, client_metrics, group, listener, mirror, sec
 
 /// Why a build without the feature `iceberg` has no tables.
 pub const WITHOUT_ICEBERG: &str =
-    "this program was built without Iceberg tables: install it again without --no-default-features";
+    "this program was built without Iceberg tables: reinstall it without --no-default-features";
 
 /// Checks the rules for the scope of the configuration.
 pub(super) fn check(values: &Values) -> Result<(), ConfigError> {
@@ -39,7 +39,8 @@ fn topic_rules(values: &Values) -> Option<String> {
     }
     if mode != "disabled" && values.base().is_some_and(|broker| broker.get(broker::OBJECT_STORE_URL).is_none()) {
         return Some(format!(
-            "iceberg.mode is {mode}, but the cluster has no place for tables: set object.store.url on each node"
+            "iceberg.mode is {mode}, but the cluster has no storage location for tables: set object.store.url on \
+             each node"
         ));
     }
     let (least, most) = (values.get(topic::MIN_COMPACTION_LAG_MS), values.get(topic::MAX_COMPACTION_LAG_MS));
@@ -54,7 +55,7 @@ fn topic_rules(values: &Values) -> Option<String> {
 fn broker_rules(values: &Values) -> Option<String> {
     let (id, old_id) = (values.get(broker::NODE_ID), values.get(broker::BROKER_ID));
     if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
-        return Some(format!("node.id is {id} and broker.id is {old_id}: they must be equal, or leave out broker.id"));
+        return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
     }
     if let Some(sentence) = quorum_rules(values) {
         return Some(sentence);
@@ -90,7 +91,9 @@ fn broker_rules(values: &Values) -> Option<String> {
     }
     if values.get(broker::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) && values.get(broker::OBJECT_STORE_URL).is_none() {
         return Some(
-            "remote.log.storage.system.enable is true: set object.store.url to the place for remote segments".into(),
+            "remote.log.storage.system.enable is true: set object.store.url to the storage location for remote \
+             segments"
+                .into(),
         );
     }
     connections_by_address(values).err().or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
@@ -108,7 +111,7 @@ pub fn connections_by_address(values: &Values) -> Result<HashMap<IpAddr, usize>,
         Some((address.parse::<IpAddr>().ok()?.to_canonical(), most.trim().parse().ok()?))
     };
     let must = |wrong: &String| {
-        let must = "it must be an address and its largest number of connections, as in 192.0.2.1:100";
+        let must = "it must be an address and its connection limit, as in 192.0.2.1:100";
         format!("max.connections.per.ip.overrides has {wrong:?}: {must}")
     };
     split_list(&text).iter().map(|text| pair(text).ok_or_else(|| must(text))).collect()
@@ -130,17 +133,17 @@ fn quorum_rules(values: &Values) -> Option<String> {
         Err(sentence) => return Some(sentence),
     };
     if voters.is_empty() && servers.is_empty() && !has("controller") {
-        let must = "without the role controller, the node needs the addresses of the controllers in \
-                    controller.quorum.bootstrap.servers";
+        let must = "without the controller role, the node needs the controller addresses in \
+             controller.quorum.bootstrap.servers";
         return Some(format!("process.roles is {text}: {must}"));
     }
     if values.get(broker::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE) && !has("controller") {
         return Some(format!(
-            "controller.quorum.auto.join.enable is true and process.roles is {text}: only a controller can have a vote"
+            "controller.quorum.auto.join.enable is true and process.roles is {text}: only a controller can be a voter"
         ));
     }
     if !voters.is_empty() && votes != has("controller") {
-        let (is, must) = if votes { ("is", "hold controller") } else { ("is not", "be broker") };
+        let (is, must) = if votes { ("is", "include controller") } else { ("is not", "be broker") };
         return Some(format!(
             "node.id {id} {is} among controller.quorum.voters and process.roles is {text}: it must {must}"
         ));
@@ -151,7 +154,8 @@ fn quorum_rules(values: &Values) -> Option<String> {
         && listener::bound(values, Role::Controller).is_ok_and(|listeners| listeners.is_empty())
     {
         return Some(
-            "there are other nodes: listeners must also have one for them, with its name in controller.listener.names"
+            "a multi-node cluster requires a controller listener: add one to listeners and name it in \
+             controller.listener.names"
                 .to_owned(),
         );
     }
@@ -185,9 +189,9 @@ pub fn check_data_dir(name: &str, path: &Path) -> Result<(), String> {
         Some(scheme) if text.contains("://") => Err(format!(
             "{name} is a URL ({scheme}://...): it must be a path on this machine, or begin with s3://, gs://, az:// or file:///"
         )),
-        Some(scheme) => {
-            Err(format!("{name} is a URL ({scheme}://...) that has lost a slash: give it as text, and not as a path"))
-        }
+        Some(scheme) => Err(format!(
+            "{name} is a URL ({scheme}://...) with a missing slash: pass it as a string, not a path object"
+        )),
     }
 }
 
@@ -289,13 +293,13 @@ pub(super) fn unused_security(values: &Values) -> Option<String> {
     let has_login = values.is_set(security::SASL_USERNAME) || values.is_set(security::SASL_JAAS_CONFIG);
     if has_login && !protocol.has_login() {
         let right = if protocol.has_tls() { "SASL_SSL" } else { "SASL_SSL or SASL_PLAINTEXT" };
-        return Some(format!("the client does not log in: security.protocol is {protocol}, and needs to be {right}"));
+        return Some(format!("the client will not authenticate: security.protocol is {protocol} but must be {right}"));
     }
     let has_tls =
         [security::SSL_TRUSTSTORE_LOCATION, security::SSL_KEYSTORE_LOCATION].iter().any(|key| values.is_set(*key));
     (has_tls && !protocol.has_tls()).then(|| {
         let right = if protocol.has_login() { "SASL_SSL" } else { "SSL" };
-        format!("connections are not encrypted: security.protocol is {protocol}, and needs to be {right} for TLS")
+        format!("connections are not encrypted: security.protocol is {protocol} but must be {right} for TLS")
     })
 }
 

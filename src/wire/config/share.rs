@@ -184,12 +184,13 @@ pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
         && strandline_common::datetime::parse_duration_millis(text).is_none()
     {
         return Some(format!(
-            "share.auto.offset.reset is {reset}: the duration must be like PT24H or P7D, and not negative"
+            "share.auto.offset.reset is {reset}: the duration must be non-negative and in ISO 8601 format, such as \
+             PT24H or P7D"
         ));
     }
     values.get(DEAD_LETTER_TOPIC).starts_with("__").then(|| {
         let topic = values.get(DEAD_LETTER_TOPIC);
-        format!("errors.deadletterqueue.topic.name is {topic}: names that begin with __ belong to Kafka")
+        format!("errors.deadletterqueue.topic.name is {topic}: names that begin with __ are reserved for Kafka")
     })
 }
 
@@ -213,8 +214,8 @@ mod tests {
         let expected = "share.delivery.count.limit is 7: it must be from 2 (group.share.min.delivery.count.limit) to 6 \
                         (group.share.max.delivery.count.limit)";
         assert_eq!(error(&[("share.delivery.count.limit", "7")]).unwrap(), expected);
-        assert!(error(&[("share.auto.offset.reset", "by_duration:1h")]).unwrap().contains("like PT24H"));
-        assert!(error(&[("errors.deadletterqueue.topic.name", "__dead")]).unwrap().contains("belong to Kafka"));
+        assert!(error(&[("share.auto.offset.reset", "by_duration:1h")]).unwrap().contains("such as PT24H"));
+        assert!(error(&[("errors.deadletterqueue.topic.name", "__dead")]).unwrap().contains("are reserved for Kafka"));
 
         let (values, _) =
             Values::stored(Owner::new(Scope::Group, "g"), broker.clone(), [("share.delivery.count.limit", "9")]);

@@ -116,8 +116,8 @@ mod tests {
         assert_eq!(values.get(topic::CLEANUP_POLICY), ["compact"]);
         assert_eq!(values.get(topic::MAX_MESSAGE_BYTES), 1_048_588);
         let refused = sentences(refused);
-        assert!(refused[0].starts_with("max.message.bytes of topic \"t\" is many: it must be"), "{refused:?}");
-        assert_eq!(refused[1..], ["no.such.key is not a key of topic \"t\""]);
+        assert!(refused[0].starts_with("max.message.bytes for topic \"t\" is many: it must be"), "{refused:?}");
+        assert_eq!(refused[1..], ["no.such.key is not a valid setting for topic \"t\""]);
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS), 1000);
         assert_eq!(values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS), 0);
         let refused = sentences(refused);
-        assert!(refused[0].starts_with("num.partitions of the broker cannot change"), "{refused:?}");
+        assert!(refused[0].starts_with("num.partitions for the broker cannot change"), "{refused:?}");
         assert!(refused[1].contains("the first must not be larger"), "{refused:?}");
     }
 }

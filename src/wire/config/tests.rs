@@ -86,38 +86,39 @@ fn every_supported_key_has_a_text() {
 fn a_value_out_of_range_is_refused_with_what_it_must_be() {
     assert_eq!(
         topic_error("retention.bytes", "-5"),
-        "retention.bytes of topic \"flights\" is -5: it must be -1 (no limit) or at least 0 bytes"
+        "retention.bytes for topic \"flights\" is -5: it must be -1 (no limit) or at least 0 bytes"
     );
     assert_eq!(
         topic_error("segment.bytes", "1000"),
-        "segment.bytes of topic \"flights\" is 1000: it must be at least 1048576 bytes"
+        "segment.bytes for topic \"flights\" is 1000: it must be at least 1048576 bytes"
     );
     assert_eq!(
         topic_error("segment.bytes", "1g"),
-        "segment.bytes of topic \"flights\" is 1g: it must be a whole number of bytes: at least 1048576 bytes, and at most 2147483647"
+        "segment.bytes for topic \"flights\" is 1g: it must be a whole number of bytes: at least 1048576 bytes, and \
+         at most 2147483647"
     );
     assert_eq!(
         topic_error("cleanup.policy", "delete,shred"),
-        "cleanup.policy of topic \"flights\" is delete,shred: it must be one of compact, delete"
+        "cleanup.policy for topic \"flights\" is delete,shred: it must be one of compact, delete"
     );
     assert_eq!(topic_error("preallocate", "yes"), "preallocate of topic \"flights\" is yes: it must be true or false");
     assert_eq!(
         topic_error("min.cleanable.dirty.ratio", "1.1"),
-        "min.cleanable.dirty.ratio of topic \"flights\" is 1.1: it must be from 0 to 1"
+        "min.cleanable.dirty.ratio for topic \"flights\" is 1.1: it must be from 0 to 1"
     );
-    assert_eq!(broker_error(&[("num.partitions", "0")]), "num.partitions of the broker is 0: it must be at least 1");
+    assert_eq!(broker_error(&[("num.partitions", "0")]), "num.partitions for the broker is 0: it must be at least 1");
 }
 
 #[test]
 fn an_unknown_key_is_refused_and_the_nearest_named() {
     assert_eq!(
         topic_error("retention_ms", "1"),
-        "retention_ms is not a key of topic \"flights\": did you mean retention.ms?"
+        "retention_ms is not a valid setting for topic \"flights\": did you mean retention.ms?"
     );
-    assert_eq!(topic_error("zzz", "1"), "zzz is not a key of topic \"flights\"");
+    assert_eq!(topic_error("zzz", "1"), "zzz is not a valid setting for topic \"flights\"");
     assert_eq!(
         broker_error(&[("auto.create.topic.enable", "true")]),
-        "auto.create.topic.enable is not a key of the broker: did you mean auto.create.topics.enable?"
+        "auto.create.topic.enable is not a valid setting for the broker: did you mean auto.create.topics.enable?"
     );
 }
 
@@ -125,12 +126,14 @@ fn an_unknown_key_is_refused_and_the_nearest_named() {
 fn a_key_that_is_not_honoured_is_refused_unless_it_has_its_default() {
     assert_eq!(
         topic_error("preallocate", "true"),
-        "preallocate of topic \"flights\" is true: this broker does not support it yet; leave it out, or set its default (false)"
+        "preallocate for topic \"flights\" is true: this broker does not support it yet; remove it or use the default \
+         (false)"
     );
     topic_with(&[("preallocate", "false")]).unwrap();
     assert_eq!(
         broker_error(&[("sasl.oauthbearer.assertion.private.key.passphrase", "hush")]),
-        "sasl.oauthbearer.assertion.private.key.passphrase of the broker is ***: this broker does not support it yet; leave it out, or set its default (not set)"
+        "sasl.oauthbearer.assertion.private.key.passphrase for the broker is ***: this broker does not support it \
+         yet; remove it or use the default (not set)"
     );
 }
 
@@ -144,14 +147,14 @@ fn a_key_of_one_listener_counts_before_the_same_key_of_all() {
     let outside = SecurityKeys::of_listener(&values, "outside");
     assert_eq!(outside.get(security::SASL_JAAS_CONFIG), None);
     assert_eq!(outside.of_mechanism("PLAIN").get(security::SASL_JAAS_CONFIG).as_deref(), Some("P required;"));
-    assert!(broker_error(&[("listener.name.x.log.dirs", "k")]).contains("is not a key"));
+    assert!(broker_error(&[("listener.name.x.log.dirs", "k")]).contains("is not a valid setting"));
     assert!(broker_error(&[("listener.name.x.ssl.client.auth", "maybe")]).contains("must be one of"));
 }
 
 #[test]
 fn a_key_without_effect_is_accepted_with_a_notice() {
     let (_, notices) = Values::broker([("num.io.threads", "16"), ("num.network.threads", "3")]).unwrap();
-    assert_eq!(notices, ["num.io.threads of the broker has no effect: thread counts are based on the number of CPUs"]);
+    assert_eq!(notices, ["num.io.threads for the broker has no effect: thread counts are based on the number of CPUs"]);
 }
 
 #[test]
@@ -159,7 +162,7 @@ fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
     let key = broker::REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND.name();
     let set = broker_with(&[]).with_dynamic(Source::DynamicBroker, [(key, "5")]).unwrap();
     let notices: Vec<String> = set.without_effect().collect();
-    assert_eq!(notices, [format!("{key} of the broker has no effect: a broker has one data directory")]);
+    assert_eq!(notices, [format!("{key} for the broker has no effect: a broker has one data directory")]);
     assert_eq!(broker_with(&[]).without_effect().count(), 0);
 }
 
@@ -208,29 +211,32 @@ fn keys_that_do_not_go_together_are_refused() {
         conflict.to_string(),
         "topic \"flights\": min.compaction.lag.ms is 20 and max.compaction.lag.ms is 10: the first must not be larger"
     );
-    assert!(broker_error(&[("node.id", "1"), ("broker.id", "2")]).contains("they must be equal"));
-    assert!(broker_error(&[("process.roles", "broker")]).contains("needs the addresses of the controllers"));
+    assert!(broker_error(&[("node.id", "1"), ("broker.id", "2")]).contains("make them equal"));
+    assert!(broker_error(&[("process.roles", "broker")]).contains("needs the controller addresses"));
     let controller = ("process.roles", "controller");
-    assert!(broker_error(&[controller]).contains("listeners must also have one for them"));
+    assert!(broker_error(&[controller]).contains("requires a controller listener"));
     let both = ("listeners", "PLAINTEXT://:1,CONTROLLER://:2");
     let names = ("controller.listener.names", "CONTROLLER");
-    assert!(broker_error(&[controller, both, names]).contains("without the role broker"));
+    assert!(broker_error(&[controller, both, names]).contains("without the broker role"));
     broker_with(&[controller, ("listeners", "CONTROLLER://:2"), names]);
     let voters = ("controller.quorum.voters", "1@a:9093,2@b:9093,3@c:9093");
     assert!(broker_error(&[voters, ("node.id", "7")]).contains("is not among controller.quorum.voters"));
-    assert!(broker_error(&[voters, ("process.roles", "broker")]).contains("it must hold controller"));
-    assert!(broker_error(&[voters]).contains("listeners must also have one for them"));
+    assert!(broker_error(&[voters, ("process.roles", "broker")]).contains("it must include controller"));
+    assert!(broker_error(&[voters]).contains("requires a controller listener"));
     assert!(broker_error(&[("controller.quorum.voters", "a:9093")]).contains("it must be id@host:port"));
     assert!(broker_error(&[("log.dirs", "/a,/b")]).contains("it must be one directory"));
     let queued = broker_error(&[("queued.max.request.bytes", "1000")]);
     assert!(queued.contains("socket.request.max.bytes is 104857600: the first must not be smaller"), "{queued}");
-    assert!(broker_error(&[("security.inter.broker.protocol", "SSL")]).contains("must have one with this protocol"));
+    assert!(
+        broker_error(&[("security.inter.broker.protocol", "SSL")])
+            .contains("must include a listener with this protocol")
+    );
     assert!(broker_error(&[("listeners", "INSIDE://:1")]).contains("add INSIDE:PLAINTEXT"));
     assert!(broker_error(&[("listeners", "PLAINTEXT://a:1,PLAINTEXT://b:2")]).contains("different names"));
-    assert!(broker_error(&[("advertised.listeners", "X://a:1")]).contains("must have one with the same name"));
     assert!(
-        broker_error(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:1")]).contains("to which clients can connect")
+        broker_error(&[("advertised.listeners", "X://a:1")]).contains("must include a listener with the same name")
     );
+    assert!(broker_error(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:1")]).contains("that clients can connect to"));
     let among = ("inter.broker.listener.name", "inside");
     assert!(broker_error(&[among]).contains("is INSIDE: it must be one of the advertised listeners, PLAINTEXT"));
     assert!(broker_error(&[both, names, ("inter.broker.listener.name", "CONTROLLER")]).contains("is CONTROLLER"));
@@ -317,7 +323,8 @@ fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
     let error = broker_with(&[]).with_dynamic(Source::DynamicBroker, [("num.partitions", "3")]).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "num.partitions of the broker cannot change while the broker runs: set it in the properties file and restart"
+        "num.partitions for the broker cannot change while the broker is running: set it in the properties file and \
+         restart"
     );
     assert!(broker_with(&[]).describe("num.partitions").unwrap().read_only);
     assert!(!broker_with(&[]).describe("message.max.bytes").unwrap().read_only);
@@ -327,7 +334,7 @@ fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
 fn a_key_that_only_counts_while_running_is_described_only_if_set() {
     let key = broker::LEADER_REPLICATION_THROTTLED_RATE;
     let (alone, notices) = Values::broker([(key.name(), "5")]).unwrap();
-    assert!(notices[0].starts_with("leader.replication.throttled.rate of the broker has no effect in its properties"));
+    assert!(notices[0].starts_with("leader.replication.throttled.rate for the broker has no effect in its properties"));
     assert_eq!(alone.get(key), i64::MAX);
     let shown = |values: &Values| {
         values.describe(key.name()).map(|described| (described.value, described.source, described.synonyms.len()))
@@ -369,7 +376,7 @@ fn a_producers_keys_agree_as_in_kafka() {
     assert!(producer(&[("delivery.timeout.ms", "10")]).unwrap_err().contains("must be at least linger.ms"));
     assert_eq!(rules::delivery_timeout_ms(&producer(&[("request.timeout.ms", "300000")]).unwrap()), 300_005);
     let missing = Values::client(Scope::Consumer, [("group.id", "g")]).unwrap_err();
-    assert_eq!(missing.to_string(), "bootstrap.servers of the consumer is not set, and it has no default");
+    assert_eq!(missing.to_string(), "bootstrap.servers for the consumer is required but not set");
 }
 
 #[test]

@@ -28,8 +28,8 @@ pub fn check_new_origin(name: &str, origin: &Origin) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "remote.log.restore.from of topic {name:?} is that of another topic, whose records it would get from {}: leave it \
-         out, because only forks and restores set it",
+        "remote.log.restore.from for topic {name:?} belongs to another topic, whose records it would get from {}: \
+         remove it, because only forks and restores set it",
         origin.folder
     ))
 }
@@ -42,15 +42,15 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
     let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
     if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
         return Err(
-            "remote.log.restore.from is read-only: leave it out, because only forks and restores set it".to_owned()
+            "remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned()
         );
     }
     let ends = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
     if !ends || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
         return Ok(());
     }
-    Err("remote.storage.enable cannot become false alone: also set remote.log.delete.on.disable=true to delete the \
-         records in the object store, or keep it and set remote.log.copy.disable=true to copy no more"
+    Err("remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
+         delete the records in the object store, or keep it and set remote.log.copy.disable=true to stop copying"
         .to_owned())
 }
 

@@ -218,7 +218,8 @@ impl Values {
             };
             if def.is_some_and(|def| def.update == Update::PerListener) {
                 let sentence = format!(
-                    "{name} cannot change for all listeners while the broker runs: set listener.name.<listener>.{name}"
+                    "{name} cannot change for all listeners while the broker is running: set \
+                     listener.name.<listener>.{name}"
                 );
                 return Err(ConfigError::Conflict { owner: self.owner.clone(), sentence });
             }
@@ -458,7 +459,7 @@ impl Value {
 }
 
 fn no_effect(owner: &Owner, def: &KeyDef, why: &str) -> Notice {
-    format!("{} of {owner} has no effect: {why}", def.name)
+    format!("{} for {owner} has no effect: {why}", def.name)
 }
 
 /// Returns a given value as messages may show it: `***` for a password, and for a key that is not known.
@@ -481,7 +482,7 @@ where
     let mut notices = Vec::new();
     for (name, text) in pairs {
         if is_internal(owner.scope, name.as_ref()) {
-            notices.push(format!("{} of {owner} has no effect: it is internal to Apache Kafka", name.as_ref()));
+            notices.push(format!("{} for {owner} has no effect: it is internal to Apache Kafka", name.as_ref()));
             continue;
         }
         let (def, value) = check(owner, name.as_ref(), text.as_ref())?;
@@ -491,9 +492,9 @@ where
             notices.push(no_effect(owner, def, why));
         }
         if def.update == Update::OnlyWhileRunning {
-            let why = "it has an effect only if it is set while the broker runs, as strandline topics reassign --throttle \
-                 does";
-            notices.push(format!("{} of {owner} has no effect in its properties: {why}", def.name));
+            let why =
+                "it applies only when set on a running broker, for example by strandline topics reassign --throttle";
+            notices.push(format!("{} for {owner} has no effect in its properties: {why}", def.name));
         }
         layer.insert(def.name, value);
     }

@@ -75,7 +75,7 @@ pub enum ClientError {
         cause: Arc<str>,
     },
     /// The broker and this client have no common version of an API.
-    #[error("{address} supports {api} in versions {broker}, and this client in {client}")]
+    #[error("{address} supports {api} versions {broker}, but this client supports {client}")]
     UnsupportedVersion {
         /// The broker.
         address: Arc<str>,
@@ -161,7 +161,7 @@ impl ClientError {
     /// Creates the error of a user who may write to none of these topics.
     pub fn may_not_write(user: Option<&str>, topics: &[Arc<str>]) -> ClientError {
         let topics = topics.iter().map(|topic| &**topic).collect::<Vec<_>>().join(", ");
-        let user = user.map_or_else(|| "a client without authentication".to_owned(), |user| format!("user {user}"));
+        let user = user.map_or_else(|| "an unauthenticated client".to_owned(), |user| format!("user {user}"));
         let (code, sentence) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED, format!("{user} needs WRITE on {topics}"));
         ClientError::with_message(code, format!("topic {topics}"), Some(&sentence))
     }

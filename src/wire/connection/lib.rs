@@ -127,13 +127,15 @@ impl Stage {
     /// Returns what a broker that does not answer at this stage does, and the likely reason.
     pub fn silence(self) -> &'static str {
         match self {
-            Stage::Connecting => "it has not answered yet",
+            Stage::Connecting => "it has not responded yet",
             Stage::Handshaking => {
-                "it accepts the connection and does not answer the TLS handshake: does it hang, and does its port expect TLS?"
+                "it accepted the connection but did not respond to the TLS handshake: check that the broker is \
+                 responsive and that this port uses TLS"
             }
-            Stage::LoggingIn => "it does not answer the login",
+            Stage::LoggingIn => "it did not respond to the authentication request",
             Stage::Asking => {
-                "it accepts the connection and does not answer: does it hang, is it a Kafka broker, and does it expect TLS?"
+                "it accepted the connection but did not respond: check that it is a responsive Kafka broker, and \
+                 whether it requires TLS"
             }
         }
     }

@@ -51,7 +51,7 @@ pub(super) async fn read(mut reader: impl AsyncReadExt + Unpin, shared: &Shared,
         shared.in_flight.fetch_sub(1, Ordering::Relaxed);
         let correlation = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
         if correlation != Some(expected) {
-            let text = format!("the broker answered request {correlation:?}: {expected} was the next one");
+            let text = format!("the broker responded to request {correlation:?}, but {expected} was expected");
             return io::Error::new(io::ErrorKind::InvalidData, text);
         }
         // The caller may have given up.

@@ -69,7 +69,7 @@ def test_an_unchanged_toasted_value_is_whole(case: Case) -> None:
         ("TABLE t (id int PRIMARY KEY)", "REPLICA IDENTITY FULL"),
         ("TABLE t (id int)", "ADD PRIMARY KEY"),
         ("UNLOGGED TABLE t (id int PRIMARY KEY)", "SET LOGGED"),
-        ("VIEW t AS SELECT 1 AS id; CREATE RULE r AS ON UPDATE TO t DO INSTEAD NOTHING", "no plain table"),
+        ("VIEW t AS SELECT 1 AS id; CREATE RULE r AS ON UPDATE TO t DO INSTEAD NOTHING", "not a regular table"),
     ],
 )
 def test_a_refusal_leaves_nothing_behind(case: Case, table: str, advice: str) -> None:
@@ -109,16 +109,16 @@ def test_tables_and_columns_are_chosen_and_added_later(case: Case) -> None:
 def test_a_slot_that_was_dropped_or_created_again_is_an_error(small: Case) -> None:
     small.drop_slot()
     small.db("DELETE FROM t WHERE id = 1")
-    small.refuses(r"has no slot.*reset\(\)")
+    small.refuses(r"has no replication slot.*reset\(\)")
     small.db(f"SELECT pg_create_logical_replication_slot('{small.name}', 'pgoutput')")
-    small.refuses(r"is ahead of its state.*reset\(\)")
+    small.refuses(r"is ahead of the capture's checkpoint.*reset\(\)")
     small.capture().reset()
     assert (small.after(), [*small.rows]) == ("d-", [2])
 
 
 def test_the_slot_of_another_cluster_is_left_alone(small: Case) -> None:
     with sl.Cluster() as other:
-        with pytest.raises(sl.PipelineError, match="another cluster's"):
+        with pytest.raises(sl.PipelineError, match="belong to another cluster"):
             other.capture(small.name, small.db.url, tables=["t"]).run()
         assert other.topics() == []
     assert small.after("DELETE FROM t WHERE id = 1") == "d-"
@@ -169,7 +169,7 @@ def test_a_step_that_outlasts_the_brokers_limit_names_it(
     case.db.table("t", "id int PRIMARY KEY, v int")
     monkeypatch.setattr(Steps, "send", expiring)
     assert case.after("INSERT INTO t VALUES (1, 1)") == "r"
-    assert "raise their transaction.max.timeout.ms" in caplog.text
+    assert "increase their transaction.max.timeout.ms" in caplog.text
 
 
 def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,7 +39,7 @@ def test_a_given_publication_needs_only_replication_and_select(case: Case) -> No
     assert case.after(f"{alter} ADD TABLE t") == "d-"
     case.publication = "other"
     case.db("CREATE PUBLICATION other FOR TABLE t")
-    case.refuses(r"its publication was It's ours.*reset\(\)")
+    case.refuses(r"its publication changed from It's ours.*reset\(\)")
     case.capture().reset()
     assert case.db("SELECT count(*) FROM pg_publication") == [(2,)]
 
@@ -83,7 +83,7 @@ def test_a_partitioned_table_is_captured_under_the_name_of_its_root(case: Case) 
 
 def test_child_tables_and_a_chosen_column_that_is_gone_are_named(small: Case, caplog: pytest.LogCaptureFixture) -> None:
     assert small.after("CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (3)", {"t": ["id", "v"]}) == ""
-    assert "leaves out the rows of child" in caplog.text
+    assert "omits the rows of child" in caplog.text
     small.db("ALTER TABLE t RENAME v TO w; UPDATE t SET w = 5")
     small.refuses("has no column 'v'", {"t": ["id", "v"]})
     assert small.new() == ""
@@ -101,7 +101,7 @@ def test_a_file_whose_sink_stops_names_the_slot(
         patch.setattr(service.signal, "signal", lambda *_: None)
         assert service.main([str(tmp_path / "jobs.py")]) == 1
     printed = capsys.readouterr().err
-    assert f"its slot {small.name} keeps all new WAL" in printed
+    assert f"its replication slot {small.name} retains all new WAL" in printed
     assert "table missing of sink 'copy' does not exist" in printed
 
 

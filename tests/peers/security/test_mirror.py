@@ -54,7 +54,7 @@ def test_a_java_group_moves_without_a_skipped_or_repeated_record(
         assert sorted(before + after) == sorted([*expected, "after-the-move"])
 
         new.create_topic("not-for-kafka")
-        with pytest.raises(sl.MirrorError, match="the target has no mirror topics"):
+        with pytest.raises(sl.MirrorError, match="the target does not support mirror topics"):
             old.mirror(new, topics="not-for-kafka").run(until="latest")
 
 

@@ -152,7 +152,7 @@ def test_the_origin_of_a_topic_is_not_copied_with_its_configs(origin: sl.Cluster
     with origin.fork() as fork:
         config = fork.topic("t").configs()[ORIGIN]
         assert config.read_only
-        with pytest.raises(sl.errors.InvalidConfigError, match="is that of another topic"):
+        with pytest.raises(sl.errors.InvalidConfigError, match="belongs to another topic"):
             fork.create_topic("u", config=TIERED | {ORIGIN: config.value})
         fork.create_topic("u", config=TIERED)
         with pytest.raises(sl.errors.InvalidConfigError, match="is read-only"):

@@ -312,7 +312,7 @@ def test_a_scan_shows_a_table_s_first_rows_and_says_so(run: Run, topic: str, boo
     command = [BINARY, "scan", topic, "-b", bootstrap]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert len(done.stdout.splitlines()) == 101
-    assert done.stderr == "strandline: these are the first 100 rows; --limit N for more, or another --format\n"
+    assert done.stderr == "strandline: showing the first 100 rows; use --limit N or another --format for more\n"
     assert len(run("scan", topic, "--limit", "101").splitlines()) == 102
 
 
@@ -335,7 +335,7 @@ def test_an_invalid_scan_is_refused_with_a_sentence(run: Run, table: str) -> Non
     assert "has no partition 7: it has 3" in run("scan", table, "-p", "7", fails=1)
     assert "UNKNOWN_TOPIC_OR_PARTITION" in run("scan", f"{table}-not", fails=1)
     output = run("scan", table, "--key-format", "int64", "--format", "json", fails=1)
-    assert f"the key of the record at offset 0 of {table}-0 is not int64: it must have 8 bytes" in output
+    assert f"the key of the record at offset 0 of {table}-0 is not int64: it must be 8 bytes long" in output
     nulls = run(
         "scan", table, "--key-format", "int64", "--errors", "null", "--format", "csv", "--columns", "offset,key"
     )
@@ -362,7 +362,7 @@ def test_a_scan_reads_the_files_of_a_broker_that_has_stopped(tmp_path: Path) -> 
     assert done.stdout == "OFFSET  KEY  VALUE\n     0  UA   one\n     1  AA   two\n"
     assert done.stderr == ""
     done = subprocess.run([*scan[:2], "trains", *scan[3:]], capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (1, f"strandline: topic trains: {data} has no folder of it\n")
+    assert (done.returncode, done.stderr) == (1, f"strandline: topic trains not found in {data}\n")
 
 
 def test_the_options_of_kafkas_tools_are_accepted(run: Run, tmp_path: Path) -> None:

@@ -100,7 +100,7 @@ def test_nodes_agree_without_a_cluster_id_and_create_the_named_topics(tmp_path: 
         until("the topics exist", lambda: admin.list_topics() == ["orders", "prices"])
         assert [len(one.replicas) for one in client.topic("orders").describe().partitions] == [3] * 4
         assert admin.describe_configs(topic="prices")["cleanup.policy"].value == "compact"
-    assert "KAFKA_CREATE_TOPICS has odd:x, which is not created" in (tmp_path / "log-1").read_text()
+    assert "skipping invalid KAFKA_CREATE_TOPICS entry odd:x" in (tmp_path / "log-1").read_text()
 
 
 def test_the_service_of_the_guide_has_its_topics_and_a_registry(tmp_path: Path) -> None:

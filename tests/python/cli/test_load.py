@@ -136,23 +136,23 @@ def test_json_lines_and_parquet_are_loaded(load: Load, topic: sl.Topic, tmp_path
     ("name", "content", "expected"),
     [
         ("a.csv", b"a,b\n1,2\n1,2,3\n", "a.csv: line 3 has 3 cells, but the table has 2 columns"),
-        ("a.csv", b"a;b\n1;\xe4\n", "a.csv: line 2 is not UTF-8: it has another encoding"),
+        ("a.csv", b"a;b\n1;\xe4\n", "a.csv: line 2 is not UTF-8: the file uses a different encoding"),
         (
             "a.jsonl",
             b'{"a":1}\n\n{"a":1,}\n',
             "a.jsonl: line 3 is not a JSON object: a name in double quotes is missing at character 8",
         ),
         ("a.jsonl", b"[1]\n", "a.jsonl: line 1 is not a JSON object: it is 1, not an object"),
-        ("a.json", b'[{"a":1}', "a.json: the list that begins in line 1 has no end"),
-        ("a.csv.bz2", bz2.compress(b"a,b\n1,2\n"), "it is packed with bzip2: unpack it with bunzip2"),
-        ("a.csv", lzma.compress(b"a,b\n1,2\n"), "it is packed with xz: unpack it with unxz"),
+        ("a.json", b'[{"a":1}', "a.json: the list that begins in line 1 is never closed"),
+        ("a.csv.bz2", bz2.compress(b"a,b\n1,2\n"), "it is compressed with bzip2: decompress it with bunzip2"),
+        ("a.csv", lzma.compress(b"a,b\n1,2\n"), "it is compressed with xz: decompress it with unxz"),
         (
             "a.csv.gz",
             gzip.compress(b"a,b\n1,2\n", mtime=0)[:-4],
             "could not unpack it, because it is damaged or incomplete",
         ),
         ("a.xlsx", zipped("xl/workbook.xml", "xl/styles.xml"), "it is an Excel workbook: save the sheet as CSV"),
-        ("a.xlsx", b"PK", "its name does not show its format"),
+        ("a.xlsx", b"PK", "cannot infer the format from the file name"),
         ("a.parquet", b"no", "a.parquet: "),
     ],
 )

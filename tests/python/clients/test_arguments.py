@@ -304,7 +304,7 @@ def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
 @pytest.mark.usefixtures("home")
 @pytest.mark.parametrize("address", ["localhost:9092", "a:9092, b:9092", "[::1]:9092", "SSL://kafka.example:443"])
 def test_an_address_is_not_a_folder(address: str) -> None:
-    with pytest.raises(ValueError, match=r"data_dir is .* an address: .* write strandline\.connect\("):
+    with pytest.raises(ValueError, match=r"data_dir is .* an address: .* use strandline\.connect\("):
         sl.Cluster(address)
     assert list(Path.cwd().iterdir()) == []
 
@@ -323,7 +323,7 @@ def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
     for call in calls:
         with pytest.raises(ValueError, match=r"is a URL \((s3|hdfs)://\.\.\.\): it must be a path"):
             call()
-    with pytest.raises(ValueError, match="has lost a slash: give it as text"):
+    with pytest.raises(ValueError, match="with a missing slash: pass it as a string"):
         sl.Cluster(Path(url))
     commands = [
         ["serve", "--data-dir", unknown],

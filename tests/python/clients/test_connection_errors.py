@@ -66,7 +66,7 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
         (
             "login",
             {},
-            "requires authentication by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512: "
+            "requires authentication with PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512: "
             r"set security\.protocol to SASL_PLAINTEXT",
         ),
         ("login", {**WRONG, "sasl_password": "guess"}, "login at .* as app by PLAIN"),

@@ -84,7 +84,7 @@ def test_each_other_name_in_the_stub_is_beside_the_preferred_one(owners: dict[st
             given["group_id"] = "g"
         if function.name == "alter_configs":
             given["topic"] = "t"
-        with pytest.raises(TypeError, match=f"^{preferred} and {other} are two names"):
+        with pytest.raises(TypeError, match=f"^{preferred} and {other} are aliases"):
             getattr(owners[owner], function.name)(**given)
     for owner, functions in CLASSES.items():
         names = {function.name for function in functions}
@@ -176,13 +176,13 @@ def test_a_pipeline_has_the_preferred_names(cluster: sl.Cluster, topic: sl.Topic
 @pytest.mark.parametrize(
     ("call", "sentence"),
     [
-        (lambda c: c.consumer(start="latest", auto_offset_reset="latest"), "start and auto_offset_reset are two"),
+        (lambda c: c.consumer(start="latest", auto_offset_reset="latest"), "start and auto_offset_reset are aliases"),
         (lambda c: c.consumer(start=5), "start is 5: it must be 'earliest' or 'latest'"),
         (lambda c: c.admin().count_jobs(), "the argument group_id is missing"),
         (lambda c: c.admin().balance(progress="yes"), "progress is 'yes': it must be True, or a function"),
         (lambda c: c.consumer().seek_to_timestamp("soon"), "timestamp is 'soon': it must be an int"),
-        (lambda c: TopicFactory(c, "t")(num_partitions=1, partitions=1), "num_partitions and partitions are two"),
-        (lambda _: sl.rows("t", value_format="json", value="json"), "value_format and value are two"),
+        (lambda c: TopicFactory(c, "t")(num_partitions=1, partitions=1), "num_partitions and partitions are aliases"),
+        (lambda _: sl.rows("t", value_format="json", value="json"), "value_format and value are aliases"),
     ],
 )
 def test_an_error_names_the_parameters(cluster: sl.Cluster, call: Callable[[Any], object], sentence: str) -> None:

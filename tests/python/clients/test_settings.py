@@ -89,12 +89,15 @@ def test_settings_for_other_programs_are_named_and_have_no_effect(secure: sl.Clu
     ("settings", "sentence"),
     [
         ({"sasl.mechansim": "PLAIN"}, r"did you mean sasl\.mechanism\?"),
-        ({"ssl.truststore.file": "ca.pem"}, r"ssl\.truststore\.file is not a key"),
+        ({"ssl.truststore.file": "ca.pem"}, r"ssl\.truststore\.file is not a valid setting"),
         ({"enable.auto.offset.store": False}, r"enable\.auto\.commit=false"),
         ({"partitioner": "consistent_random"}, r"send\(partition=\.\.\.\)"),
-        ({"value_deserializer": lambda value: value.decode()}, "value_deserializer is a function: messages have bytes"),
-        ({"acks": "some"}, "acks of the producer is some: it must be one of"),
-        ({"bootstrap.servers": None}, "there are no bootstrap_servers"),
+        (
+            {"value_deserializer": lambda value: value.decode()},
+            "value_deserializer is a function, which is not supported: messages contain raw bytes",
+        ),
+        ({"acks": "some"}, "acks for the producer is some: it must be one of"),
+        ({"bootstrap.servers": None}, "bootstrap_servers is missing"),
     ],
 )
 def test_what_would_change_the_result_is_refused(settings: dict[str, Any], sentence: str) -> None:
@@ -161,7 +164,7 @@ def test_each_login_module_logs_in(secure: sl.Cluster, module: str, mechanism: s
 
 
 def test_a_login_that_is_not_used_is_named() -> None:
-    with pytest.warns(UserWarning, match=r"does not log in: security\.protocol is PLAINTEXT"):
+    with pytest.warns(UserWarning, match=r"will not authenticate: security\.protocol is PLAINTEXT"):
         sl.connect("127.0.0.1:1", sasl_mechanism="PLAIN", sasl_username="app", sasl_password="secret")
     with pytest.warns(UserWarning, match=r"connections are not encrypted"):
         sl.connect("127.0.0.1:1", ssl_ca_location="ca.pem")

@@ -227,7 +227,7 @@ def test_open_transactions_are_found_and_aborted(cluster: sl.Cluster) -> None:
     assert [row["state"] for row in run("list") if row["transactional_id"] == "stuck"] != ["Ongoing"]
     with pytest.raises(errors.TransactionalIdNotFoundError):
         admin.abort_transaction("nobody")
-    with pytest.raises(errors.InvalidRequestError, match="Running is not a state"):
+    with pytest.raises(errors.InvalidRequestError, match="Running is not a valid transaction state"):
         admin.list_transactions(["Running"])
 
 

@@ -101,10 +101,10 @@ def test_replicas_stay_in_different_racks() -> None:
         plan = cluster.admin().balance()
         assert {node: load.replicas for node, load in plan.after.items()} == {0: 4, 1: 4, new: 12, 3: 4}
         assert plan.notes == [
-            "bytes stay more than 10 % from even, because of the racks or the sizes of the partitions"
+            "disk usage remains more than 10% out of balance because of rack placement or partition sizes"
         ]
         assert replicas(topic)[new] == 12
-        assert cluster.admin().drain(new, dry_run=True).notes[0].startswith("12 partitions end in fewer racks")
+        assert cluster.admin().drain(new, dry_run=True).notes[0].startswith("12 partitions will span fewer racks")
 
 
 def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
@@ -123,8 +123,8 @@ def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
     assert "stop it" not in run(trio, "drain", "2", "--keep-vote")
     run(trio, "uncordon", "2")
     until("it gets replicas", lambda: "Moved" in run(trio, "balance"))
-    assert "Note: node 2 loses its vote in the metadata quorum: the voters are then [0, 1]" in run(trio, "drain", "2")
-    assert "it runs, so stop it first" in run(trio, "unregister", "2", fails=1)
+    assert "Note: node 2 leaves the metadata quorum: the remaining voters are [0, 1]" in run(trio, "drain", "2")
+    assert "it is running, so stop it first" in run(trio, "unregister", "2", fails=1)
     trio.brokers[2].stop()
     until("it is fenced", lambda: len(trio.admin().describe_cluster().brokers) == 2)
     run(trio, "unregister", "2")
@@ -153,7 +153,7 @@ def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> No
         first.stop()
         first.start()
         first.stop()
-        assert planned.notes[-1].endswith(f"the voters are then {quorum(cluster)[0]}")
+        assert planned.notes[-1].endswith(f"the remaining voters are {quorum(cluster)[0]}")
         admin.unregister(first.id)
         first.start()
         assert first.id in replicas(cluster.create_topic("new", num_partitions=12, replication_factor=1))
@@ -162,7 +162,7 @@ def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> No
 def test_a_drain_that_cannot_work_changes_nothing(trio: sl.Cluster) -> None:
     admin = trio.admin()
     trio.create_topic("wide", replication_factor=3)
-    with pytest.raises(errors.InvalidReplicationFactorError, match=r"wide-0 has 3 replicas, and only brokers \[0, 1\]"):
+    with pytest.raises(errors.InvalidReplicationFactorError, match=r"wide-0 has 3 replicas, but only brokers \[0, 1\]"):
         admin.drain(2)
     with pytest.raises(errors.BrokerIdNotRegisteredError, match=r"drain broker 7.*the brokers are \[0, 1, 2\]"):
         admin.drain([1, 7])
@@ -190,7 +190,7 @@ def test_moves_wait_for_a_dead_broker_until_it_is_drained(trio: sl.Cluster) -> N
     with pytest.raises(InterruptedError):
         admin.balance(throttle=CRAWL, progress=kill, timeout=200)
     assert {tuple(one.adding) for one in admin.list_partition_reassignments().values()} == {(new.id,)}
-    with pytest.raises(errors.RequestTimedOutError, match="the moves go on after 200ms"):
+    with pytest.raises(errors.RequestTimedOutError, match="partitions are still moving after 200ms"):
         admin.balance(timeout=0.2)
     assert trio.remove_broker(new.id, throttle=10_000_000).after[new.id] == (0, 0, 0)
     assert admin.list_partition_reassignments() == {}
@@ -211,7 +211,7 @@ def test_plain_reassignments_start_end_and_are_cancelled(trio: sl.Cluster) -> No
             assert await admin.list_partition_reassignments() == {first: ([2, 1, 0], [2], [0])}
             await admin.alter_partition_reassignments({first: None})
             assert await admin.list_partition_reassignments() == {}
-            with pytest.raises(errors.InvalidReplicaAssignmentError, match=r"some of the brokers \[0, 1, 2\]"):
+            with pytest.raises(errors.InvalidReplicaAssignmentError, match=r"distinct brokers from \[0, 1, 2\]"):
                 await admin.reassign({first: [0, 9]})
             with pytest.raises(errors.UnknownTopicOrPartitionError, match="flights-1"):
                 await admin.reassign({("flights", 1): [0]})
@@ -252,7 +252,7 @@ def test_all_first_brokers_are_replaced_and_the_data_dir_opens_again(tmp_path: P
         with cluster.fork() as fork:
             assert (fork.add_broker().id, fork.topic("flights").scan().count()) == (4, 20)
     assert sorted(path.name for path in (tmp_path / "data").iterdir()) == ["broker-2", "broker-3", "brokers.json"]
-    with pytest.raises(errors.InvalidRequestError, match=r"has the brokers \[2, 3\]: it must be 2"):
+    with pytest.raises(errors.InvalidRequestError, match=r"contains the brokers \[2, 3\]: it must be 2"):
         sl.Cluster(tmp_path / "data", brokers=3)
     with sl.Cluster(tmp_path / "data", brokers=2) as cluster:
         cluster.wait_healthy(120)
@@ -266,12 +266,12 @@ def test_a_data_dir_is_refused_with_other_brokers(tmp_path: Path, had: int, wron
         cluster.create_topic("broker")
     files = sorted(tmp_path.rglob("*"))
     for count in wrong:
-        with pytest.raises(errors.InvalidRequestError, match=f"brokers is {count}, and .*: it must be {had}"):
+        with pytest.raises(errors.InvalidRequestError, match=f"brokers is {count}, but .*: it must be {had}"):
             sl.Cluster(tmp_path, brokers=count)
     if had > 1:
         command = [BINARY, "serve", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:0"]
         served = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-        assert (served.returncode, "has the brokers [0, 1, 2]" in served.stderr) == (1, True)
+        assert (served.returncode, "contains the brokers [0, 1, 2]" in served.stderr) == (1, True)
     assert sorted(tmp_path.rglob("*")) == files
     with sl.Cluster(tmp_path, brokers=had) as cluster:
         assert "broker" in cluster.admin().list_topics()

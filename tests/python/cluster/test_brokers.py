@@ -189,7 +189,7 @@ def test_data_survives_a_restart_of_the_cluster(tmp_path: Path, isolation: Isola
 def test_invalid_arguments_are_refused(three: sl.Cluster) -> None:
     with pytest.raises(sl.KafkaError, match="must be from 1 to"):
         sl.Cluster(brokers=0)
-    with pytest.raises(sl.KafkaError, match=r"node\.id is each broker's own"):
+    with pytest.raises(sl.KafkaError, match=r"node\.id is a per-broker setting"):
         sl.Cluster(brokers=3, node_id=7)
     with pytest.raises(ValueError, match=r"isolation is .container.: it must be 'thread' or 'process'"):
         sl.Cluster(brokers=3, isolation="container")  # type: ignore[arg-type]
@@ -197,10 +197,10 @@ def test_invalid_arguments_are_refused(three: sl.Cluster) -> None:
         three.network.partition({7}, {0})
     with pytest.raises(ValueError, match="in two groups"):
         three.network.partition({0}, {0, 1})
-    with pytest.raises(RuntimeError, match="runs already"):
+    with pytest.raises(RuntimeError, match="is already running"):
         three.brokers[0].start()
     three.brokers[0].kill()
-    with pytest.raises(RuntimeError, match="does not run"):
+    with pytest.raises(RuntimeError, match="is not running"):
         three.brokers[0].stop()
     three.create_topic("t", replication_factor=2)
     three.brokers[1].kill()

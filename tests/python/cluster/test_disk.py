@@ -32,7 +32,7 @@ def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, w
             producer.send("t", str(number)).result()
         victim.wait_down()
         assert victim.state == "died"
-        assert "its disk failed, and others can lead" in (victim.reason or "")
+        assert "its disk failed, and other brokers can take over" in (victim.reason or "")
         assert "Input/output error" in (victim.reason or "")
         assert victim.exit_code == (None if victim.log == [] else 1)
         assert three.wait_leader("t", not_in={victim.id}) != victim.id
@@ -165,10 +165,10 @@ def test_invalid_arguments_are_refused() -> None:
             cluster.disk(7)
         with pytest.raises(ValueError, match="times is 0"):
             disk.fail(times=0)
-        with pytest.raises(ValueError, match="nothing would fail"):
+        with pytest.raises(ValueError, match="are both False"):
             disk.fail(writes=False)
         alone.stop()
-        with pytest.raises(RuntimeError, match="does not run"):
+        with pytest.raises(RuntimeError, match="is not running"):
             disk.fail(times=1)
         assert repr(disk) == f"<Disk of broker {alone.id}>"
         disk.fail()
@@ -176,7 +176,7 @@ def test_invalid_arguments_are_refused() -> None:
             alone.start()
         disk.heal()
         alone.start()
-        with pytest.raises(TimeoutError, match=f"broker {alone.id} still runs"):
+        with pytest.raises(TimeoutError, match=f"broker {alone.id} is still running"):
             alone.wait_down(timeout=0.01)
 
 

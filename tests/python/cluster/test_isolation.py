@@ -101,9 +101,9 @@ def test_an_unexpected_exit_of_a_broker_is_reported() -> None:
         with cluster.producer(acks="all") as producer:
             producer.send("t", "0").result()
         assert (victim.state, victim.is_running, victim.pid, victim.exit_code) == ("died", False, None, -9)
-        assert "signal 9 ended its process; the last lines of its log:" in (victim.reason or "")
+        assert "its process was terminated by signal 9; the last lines of its log:" in (victim.reason or "")
         assert victim.log
-        with pytest.raises(RuntimeError, match="does not run"):
+        with pytest.raises(RuntimeError, match="is not running"):
             victim.kill()
         victim.start()
         cluster.wait_healthy()

@@ -126,7 +126,7 @@ def test_a_new_optional_field_in_the_registry_is_a_new_column(lake: Lake, value_
 def test_a_declared_schema_reads_avro_and_may_gain_fields_but_change_no_type(lake: Lake) -> None:
     written = pa.schema({"n": pa.int64(), "at": pa.struct({"x": pa.int64(), "y": pa.int64()})})
     lake.send([{"n": 1, "at": {"x": 1, "y": 2}}], value_format="avro", schema=written)
-    with pytest.warns(UserWarning, match=r"fields without a column.* at\.y"):
+    with pytest.warns(UserWarning, match=r"missing from the inferred schema.* at\.y"):
         lake.run(schema={"n": pa.int64(), "at": pa.struct({"x": pa.int64()})})
     lake.send([{"n": 2, "at": {"x": 3, "y": 4}}], value_format="avro", schema=written)
     with pytest.raises(sl.JobError, match="column 'n' was written as int64, and has the type double"):

@@ -259,7 +259,7 @@ def test_failover(site: Site) -> None:
         site.catch_up()
     assert len(warned) == 1
     # Only the pipeline has `sl.state`.
-    assert ("until reset()" in str(warned[0].message)) == isinstance(site.kind, jobs.Pipeline)
+    assert ("until you call reset()" in str(warned[0].message)) == isinstance(site.kind, jobs.Pipeline)
     site.feed(20, 25)
     site.catch_up()
     counts = Counter(site.delivered())

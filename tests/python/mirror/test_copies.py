@@ -162,18 +162,18 @@ def test_a_topic_that_is_not_the_copys_source_fails_and_others_go_on(old: sl.Clu
     send(old, "orders", "a")
     mirror.run(until="latest")
     old.topic("orders").delete()
-    assert "was deleted on the source: delete the topic here" in failure(mirror, "orders")
+    assert "was deleted on the source: delete the topic on the target" in failure(mirror, "orders")
     send(old, "orders", "xyz")
     send(old, "clicks", "a")
-    assert "was created again on the source" in failure(mirror, "orders")
+    assert "was recreated on the source" in failure(mirror, "orders")
     assert (values(new, "orders"), values(new, "clicks")) == ([(0, b"a")], [(0, b"a")])
-    with pytest.raises(sl.MirrorError, match="created again"):
+    with pytest.raises(sl.MirrorError, match="recreated"):
         mirror.promote()
     with old.fork() as other:
         assert "is a mirror of cluster" in failure(new.mirror(other, topics="clicks"), "clicks")
     new.topic("orders").delete()
     new.create_topic("orders")
-    assert "exists here and is not a mirror topic" in failure(mirror, "orders")
+    assert "exists on the target and is not a mirror topic" in failure(mirror, "orders")
     assert "does not exist on the source" in failure(new.mirror(old, topics="typo"), "typo")
     new.topic("orders").delete()
     mirror.run(until="latest")
@@ -210,7 +210,7 @@ def test_an_unclean_election_fails_the_copy_although_the_source_has_grown(new: s
         follower.start()
         old.wait_leader("orders", not_in={leader.id})
         send(old, "orders", "wxyz")
-        assert "from offset 2 on, which the copy has" in failure(new.mirror(old, groups=False), "orders")
+        assert "from offset 2 onward, which were already copied" in failure(new.mirror(old, groups=False), "orders")
 
 
 @pytest.mark.parametrize("days", [0.1, 3])

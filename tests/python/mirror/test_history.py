@@ -52,7 +52,7 @@ def test_the_history_grows_with_each_move_and_stays_in_forks_and_snapshots(
             assert not fork.diff(third)
         third.snapshot(tmp_path / "files")
         run("snapshot", tmp_path / "fetched", "-b", third.bootstrap_servers)
-        with pytest.raises(sl.errors.InvalidConfigError, match="can only get further entries"):
+        with pytest.raises(sl.errors.InvalidConfigError, match="entries can only be appended"):
             third.admin().alter_configs(topic="orders", set={"mirror.failovers": f"{first}:0/3"})
     for snapshot in ("files", "fetched"):
         with sl.Cluster(from_snapshot=tmp_path / snapshot) as restored:

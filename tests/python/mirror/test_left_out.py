@@ -50,7 +50,7 @@ def test_acls_and_quotas_are_named_and_copied_on_request(new: sl.Cluster) -> Non
         old.admin().alter_quotas(user="app", set={"producer_byte_rate": 1000, "consumer_byte_rate": 2000})
         users, *access = guarded.mirror(old).status().left_out
         assert '"later"' in users
-        assert access == ["2 ACLs: a mirror with --acls copies them", "2 quotas: a mirror with --acls copies them"]
+        assert access == ["2 ACLs: pass --acls to copy them", "2 quotas: pass --acls to copy them"]
         with pytest.raises(sl.MirrorError, match="the target has no authorizer"):
             new.mirror(old, acls=True).run(until="latest")
         assert new.topics() == []
@@ -76,7 +76,7 @@ def test_groups_that_the_source_hides_are_named(new: sl.Cluster, caplog: pytest.
         assert mirror.status().groups == {"billing": False}
         mirror.promote()
         assert "not copied: any groups that the source hides" in caplog.text
-        assert "not copied: any ACLs: the source's user may not list them" in caplog.text
+        assert "not copied: any ACLs: the source's user is not authorized to list them" in caplog.text
         assert mirror.status().groups == {"billing": True}
         old.admin().create_acls([Acl("User:app", "DESCRIBE", "GROUP", "*")])
         assert not [sentence for sentence in mirror.status().left_out if "groups" in sentence]
@@ -91,14 +91,14 @@ def test_a_run_fails_if_the_target_has_all_topics_from_elsewhere(old: sl.Cluster
     assert mirror.run().topics == {"orders": "stopped"}, "the source has nothing that is left out"
     old.mirror(new).run(until="latest")
     old.mirror(new).failover()
-    assert "is writable here, and was created again on the source" in failure(mirror, "orders")
+    assert "is writable on the target and was recreated on the source" in failure(mirror, "orders")
     for action in ("run", "status", "promote"):
         done = run("mirror", action, "--source", old.bootstrap_servers, "-b", new.bootstrap_servers, check=False)
         assert done.returncode == 1
-        assert 'topic "orders" is writable here' in done.stderr
+        assert 'topic "orders" is writable on the target' in done.stderr
     new.topic("orders").delete()
     new.create_topic("orders")
-    with pytest.raises(sl.MirrorError, match="exists here and is not a mirror topic"):
+    with pytest.raises(sl.MirrorError, match="exists on the target and is not a mirror topic"):
         mirror.run()
 
 

@@ -84,7 +84,10 @@ def test_only_a_promotion_makes_a_mirror_topic_writable(old: sl.Cluster, new: sl
         producer.send("orders", "too early").result()
     admin = AdminClient({"bootstrap.servers": new.bootstrap_servers})
     replaced = ConfigResource("topic", "orders", {"retention.ms": "1"})
-    with pytest.warns(DeprecationWarning, match="alter_configs"), pytest.raises(KafkaException, match="must stay"):
+    with (
+        pytest.warns(DeprecationWarning, match="alter_configs"),
+        pytest.raises(KafkaException, match="must be preserved"),
+    ):
         admin.alter_configs([replaced])[replaced].result(60)
     assert ranges(new, "orders") == ([0], [3])
     assert "mirror-topic" in [finding.code for finding in new.admin().doctor(topic="orders").findings]
@@ -132,7 +135,7 @@ def test_schemas_keep_their_ids_and_are_promoted_with_the_last_topic(old: sl.Clu
     assert b"read-only mirror" in refusal.value.read()
     assert new.mirror(old, topics="prices").failover() == ["_schemas", "prices"]
     send(old, "later", "a")
-    assert "may mean other schemas" in failure(new.mirror(old), "later")
+    assert "may refer to different schemas" in failure(new.mirror(old), "later")
     assert "later" not in new.topics()
     assert new.mirror(old, schemas=False, start="1h").run(until="latest").written == 1
     assert registry(new, "/subjects/new/versions", {"schema": '"int"'})["id"] == 3

@@ -116,7 +116,7 @@ def test_an_order_of_a_key_that_depends_on_the_steps_is_reported(cluster: sl.Clu
     send(cluster, range(10))
     made = pipeline(cluster, "SELECT 'k' AS k, ts FROM events ORDER BY ts DESC", window=None, key="k")
     for way in (made.preview, lambda: made.run(until="latest")):
-        with pytest.warns(UserWarning, match="rows of a key in an order that depends on timing"):
+        with pytest.warns(UserWarning, match="each key's rows in an order that depends on timing"):
             way()
 
 
@@ -155,16 +155,16 @@ def test_a_late_row_names_the_writer_that_has_another_time(
     send(cluster, [0, 5000])
     send(cluster, [1000, 6000], partition=1)
     run(cluster, inputs={"events": "in"}, window=None)
-    with pytest.warns(UserWarning, match="give the inputs of 'p' time="):
+    with pytest.warns(UserWarning, match="set time= on the inputs of 'p'"):
         second(cluster).preview()
     assert second(cluster).run(until="end").rejected == 1
-    assert "give the inputs of 'p' time=" in caplog.text
+    assert "set time= on the inputs of 'p'" in caplog.text
 
 
 def test_a_run_until_the_end_needs_no_retention_of_a_whole_window(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     pipeline(cluster, window="1d").run(until="end")
     months = cluster.pipeline("q", "SELECT ts FROM out", inputs=sl.rows("out", time="ts"), window="1mo", output="end")
-    with pytest.raises(sl.PipelineError, match='raise it, or use run\\(until="end"'):
+    with pytest.raises(sl.PipelineError, match='increase the retention, or use run\\(until="end"'):
         months.run(until="latest")
     assert months.run(until="end").written == 2

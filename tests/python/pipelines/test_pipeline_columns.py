@@ -213,7 +213,7 @@ def test_a_number_that_is_rounded_is_reported(cluster: sl.Cluster, caplog: pytes
     for count, price in enumerate([Decimal("19.99"), Decimal("19.99") * 7 / 31]):
         put(cluster, {"line": {"price": price}})
         pipeline(cluster, "SELECT line FROM events", inputs={"events": "in"}, window=None).run(until="end")
-        assert caplog.text.count("line.price of in has values that float64 does not hold") == count
+        assert caplog.text.count("line.price of in has values that float64 cannot represent") == count
 
 
 def passed(

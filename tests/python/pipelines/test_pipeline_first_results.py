@@ -154,7 +154,7 @@ def test_a_column_that_pandas_gets_without_a_type_is_logged(
         return events[events.x != 1][["n"]]
 
     run_each(cluster, query, [None, 1, None])
-    assert caplog.text.count("type null: events.x") == 1
+    assert caplog.text.count("type is null: events.x") == 1
 
 
 def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
@@ -163,7 +163,7 @@ def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
 
     with pytest.raises(pl.exceptions.InvalidOperationError) as caught:
         run_each(cluster, query, [None])
-    assert "type null: events.x" in str(vars(caught.value)["__notes__"])
+    assert "type is null: events.x" in str(vars(caught.value)["__notes__"])
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_a_key_that_gets_other_bytes_is_logged(
 ) -> None:
     run_each(cluster, f"SELECT n, {column} AS y FROM events", cells, key=key)
     keys = cluster.topic("out").to_pyarrow()["key"].to_pylist()
-    assert caplog.text.count("other bytes and partitions") == count == (keys[0] != keys[2])
+    assert caplog.text.count("serialized and partitioned differently") == count == (keys[0] != keys[2])
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])

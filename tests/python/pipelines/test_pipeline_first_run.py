@@ -136,7 +136,7 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
         ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
-        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "reads them as seconds"),
+        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "to read them as seconds"),
         ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], {}, '"value.key"'),
         ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], {}, "is a field, not the end"),
         ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
@@ -169,7 +169,7 @@ def test_a_missing_permission_is_named_at_the_start(
         send(cluster, [1])
         client.pipeline("p", "FROM events", inputs=INFERRED, window="1s", output="out").run(until="latest")
     said = caplog.text + "".join(str(warning.message) for warning in recwarn)
-    assert said.count("lacks the permission") == said.count(f"WRITE on topic {denied},") == 1
+    assert said.count("lacks WRITE permission") == said.count(f"WRITE permission on topic {denied},") == 1
 
 
 def test_the_own_output_as_a_table_must_keep_its_keys(cluster: sl.Cluster) -> None:
@@ -190,7 +190,7 @@ def test_a_state_without_a_call_binds_only_its_start(cluster: sl.Cluster) -> Non
     send(cluster, [0])
     assert run(cluster, start="latest", window="1h") == []
     send(cluster, [100, 1500])
-    with pytest.raises(sl.PipelineError, match="has no column 'st' for its time"):
+    with pytest.raises(sl.PipelineError, match="has no column 'st' to use as its event time"):
         run(cluster, start="latest", inputs={"events": sl.rows("in", time="st")})
     assert run(cluster, start="latest") == [100]
 

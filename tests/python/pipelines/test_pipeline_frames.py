@@ -31,5 +31,5 @@ def test_each_call_gets_a_frame_whole(query: Any, frame: Any) -> None:
 
 
 def test_a_frame_needs_a_name() -> None:
-    with pytest.raises(TypeError, match="a frame without a name"):
+    with pytest.raises(TypeError, match="an unnamed state or DataFrame"):
         sl.Pipeline(None, "p", JOIN, inputs=["in", pa.table({"ts": [1]})])

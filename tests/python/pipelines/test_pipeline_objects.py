@@ -64,16 +64,16 @@ def test_a_column_with_too_many_names_is_reported_and_hinders_no_other(
     step(cluster, "FROM events", {"labels": {"k0": 1}, "user": {"id": 1}})
     step(cluster, "FROM events", *({"labels": {f"k{at}": 1}, "user": {"age": 3}, "coupon": "a"} for at in range(names)))
     assert (written(cluster, column="coupon")[-1], written(cluster, column="user")[-1]["age"]) == ("a", 3)
-    assert caplog.text.count("leaves out new fields of in, because labels has more than 1000") == 1
+    assert caplog.text.count("ignores new fields in in because labels has more than 1000") == 1
     assert "several types" not in caplog.text
 
 
 def test_names_that_sql_confuses_matter_only_if_it_reads_them(cluster: sl.Cluster) -> None:
     step(cluster, "SELECT id FROM events", {"id": 1, "labels": {"env": "a", "Env": "b"}})
     assert written(cluster, column="id") == [1]
-    with pytest.raises(sl.PipelineError, match="one name in SQL"):
+    with pytest.raises(sl.PipelineError, match="SQL treats as the same name"):
         step(cluster, "SELECT Labels.Env FROM events", {"id": 2})
-    with pytest.warns(UserWarning, match=r"labels\.Env means the column labels\.env"):
+    with pytest.warns(UserWarning, match=r"labels\.Env refers to the column labels\.env"):
         cluster.topic("in").to_duckdb(value_format="json")
 
 
@@ -159,7 +159,7 @@ def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any,
         pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column).run(until="end")
     if column == "id":
         assert cluster.topic("out").to_pyarrow(key_format="int64")["key"].to_pylist() == [7, 7]
-    assert any("whole floats" in str(it.message) for it in recwarn) == (column != "id")
+    assert any("whole-number floats" in str(it.message) for it in recwarn) == (column != "id")
 
 
 @pytest.mark.parametrize("first", [[Decimal("1.50")], [Decimal("1.50"), None]], ids=str)
@@ -247,5 +247,5 @@ def test_objects_of_several_kinds_must_not_depend_on_the_slices(cluster: sl.Clus
 
     with cluster.producer() as producer:
         producer.send_table("in", pa.table({"n": range(8)}))
-    with pytest.raises(sl.PipelineError, match="other values of 'x'"):
+    with pytest.raises(sl.PipelineError, match="different values of 'x'"):
         pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="avro").preview()

@@ -161,7 +161,7 @@ def test_inputs_that_rename_other_times_each_report_their_rows(cluster: sl.Clust
     put(cluster, {"x": 5000, "y": 5000}, {"x": 5001, "y": 1}, {"x": 6000, "y": 6000})
     pipeline(cluster, "FROM a", inputs=inputs("x", "y")).run(until="latest")
     assert written(cluster, "p-rejected", "input") == ["b"]
-    with pytest.raises(sl.PipelineError, match="its time columns were"):
+    with pytest.raises(sl.PipelineError, match="its time columns changed from"):
         run(cluster, "FROM a", inputs=inputs("x", "x"))
 
 
@@ -244,7 +244,7 @@ def test_nested_sums_are_written_as_protobuf(cluster: sl.Cluster) -> None:
 
 def test_names_that_sql_confuses_are_refused(cluster: sl.Cluster) -> None:
     put(cluster, {"s": [{"id": 1, "ID": 2}]})
-    with pytest.raises(sl.PipelineError, match="which are one name in SQL"):
+    with pytest.raises(sl.PipelineError, match="which SQL treats as the same name"):
         run(cluster, "FROM events", inputs={"events": "in"}, window=None)
     with pytest.raises(ValueError, match="differ only in case"):
         pipeline(cluster, "FROM a", inputs={"a": "in", "A": "other"})
@@ -268,9 +268,9 @@ def test_a_time_that_cannot_be_written_is_named(cluster: sl.Cluster) -> None:
 
 
 def test_results_cannot_go_to_the_state(cluster: sl.Cluster) -> None:
-    with pytest.raises(ValueError, match="topic of its state"):
+    with pytest.raises(ValueError, match="must not be its state topic"):
         pipeline(cluster, output="p-state")
-    with pytest.raises(sl.PipelineError, match="which has its state"):
+    with pytest.raises(sl.PipelineError, match="which is its state topic"):
         applied(lambda events: {"p-state": events})
 
 
@@ -289,7 +289,7 @@ def test_a_deleted_state_stops_it_and_the_advice_doubles_nothing(cluster: sl.Clu
     made.reset(sl.committed("p"))
     assert run(cluster, window=None) == [1, 2]
     cluster.topic("p-state").delete()
-    with pytest.warns(UserWarning, match="may write results twice"):
+    with pytest.warns(UserWarning, match="may write duplicate results"):
         run(cluster, window=None)
 
 

@@ -55,7 +55,7 @@ def test_a_schema_that_would_lose_a_row_of_an_open_window_stops_it(cluster: sl.C
     assert run_with(pa.float64()) == []
     put(cluster, {"ts": 1_000, "n": 1})
     for _ in range(2):
-        with pytest.raises(sl.PipelineError, match="had 2 rows of in-0, and have 1"):
+        with pytest.raises(sl.PipelineError, match="had 2 rows of in-0, but have 1"):
             run_with(pa.int64())
     assert run_with(pa.float64()) == [1, 2]
 
@@ -112,7 +112,7 @@ def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
 
     columns = {"offset": "offset", "Offset": "Offset", "ts": "at"}
     assert preview('SELECT "Offset" AS n, epoch(window_start) AS s FROM events', columns) == [{"n": 99, "s": 5}]
-    with pytest.raises(sl.PipelineError, match="id and ID, which are one name"):
+    with pytest.raises(sl.PipelineError, match="id and ID, which SQL treats as the same name"):
         preview("FROM events", None)
     with pytest.raises(sl.PipelineError, match="is UHUGEINT"):
         preview("SELECT md5_number('a') FROM events", columns)
@@ -143,7 +143,7 @@ def test_a_start_at_a_time_gives_whole_windows_with_their_margins(cluster: sl.Cl
 
 def test_a_start_that_may_cut_a_window_warns(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2, 1001])
-    with pytest.warns(UserWarning, match="first windows and margins may lack rows"):
+    with pytest.warns(UserWarning, match="first windows and margins may be incomplete"):
         assert run(cluster, start={0: 1}) == [2]
 
 
@@ -173,12 +173,12 @@ def test_results_that_would_be_written_wrongly_are_refused(cluster: sl.Cluster) 
         run(cluster, lambda events: pd.DataFrame({"k": [100, None]}), key="k")
     with pytest.raises(sl.PipelineError, match="has no column 'k'"):
         pipeline(cluster, key="k").preview()
-    with pytest.raises(ValueError, match="lacks the output out"):
+    with pytest.raises(ValueError, match="has no entry for the output topic out"):
         pipeline(cluster, key={"ouy": "ts"})
     with pytest.raises(sl.PipelineError, match="named 'ts'"):
         run(cluster, "SELECT ts, ts FROM events")
     send(cluster, [10**11])
-    with pytest.raises(sl.PipelineError, match="too many for a query on the empty ones"):
+    with pytest.raises(sl.PipelineError, match="too many for a query that includes empty windows"):
         pipeline(cluster, "SELECT window_start FROM windows").preview()
 
 
@@ -233,7 +233,7 @@ def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster, monkeypatch: 
         (pa.array([5]), pa.array([6], pa.timestamp("ms")), ["5", "1970-01-01 00:00:00.006"]),
     ],
 )
-@pytest.mark.filterwarnings("ignore:a is text, because double does not hold")
+@pytest.mark.filterwarnings("ignore:a is read as text because double cannot represent")
 def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: list[str]) -> None:
     joined = concat([pa.table({"a": cells, "ts": [1]}) for cells in (old, new)])
     assert joined.to_pydict() == {"a": texts, "ts": [1, 1]}

@@ -36,7 +36,7 @@ def test_a_backfill_of_ordered_partitions_rejects_nothing_and_holds_few_windows(
 
 def test_too_many_open_rows_stop_it_with_advice(cluster: sl.Cluster) -> None:
     send(cluster, range(900))
-    with pytest.raises(sl.PipelineError, match=r"memory is 1,000: use shorter windows"):
+    with pytest.raises(sl.PipelineError, match=r"memory limit of 1,000: use shorter windows"):
         run(cluster, memory=1000)
 
 
@@ -184,7 +184,7 @@ def test_a_state_that_cannot_be_continued_names_reset(cluster: sl.Cluster, chang
         cluster.create_topic("in")
     send(cluster, [4000, 6000, 6001])
     window = "2s" if change == "window" else "1s"
-    with pytest.raises(sl.PipelineError, match=r"reset\(\) forgets its state"):
+    with pytest.raises(sl.PipelineError, match=r"reset\(\) to discard its state"):
         run(cluster, window=window)
     pipeline(cluster).reset(start="latest")
     send(cluster, [8000, 10_000])
@@ -201,7 +201,7 @@ def test_added_partitions_are_read_from_their_beginning(cluster: sl.Cluster) -> 
 
 def test_a_retention_shorter_than_the_window_is_refused(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", retention_ms=60_000)
-    with pytest.raises(sl.PipelineError, match=r"retention\.ms of topic in is 60000"):
+    with pytest.raises(sl.PipelineError, match=r"retention\.ms for topic in is 60000"):
         run(cluster, window="1h")
 
 
@@ -284,7 +284,7 @@ def test_a_restart_goes_on_if_only_rows_of_a_margin_are_gone(
     send(cluster, [200, 2000])
     assert run(cluster, "SELECT ts FROM events", inputs=inputs) == [100, 1500]
     assert reasons(cluster) == ["late"]
-    assert "goes on without some rows of a margin" in caplog.text
+    assert "continues with an incomplete margin" in caplog.text
 
 
 def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cluster) -> None:
@@ -307,6 +307,6 @@ def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cl
     cluster.create_topic("p-state", cleanup_policy="compact")
     with cluster.producer() as producer:
         producer.send("p-state", state, key="p")
-    with pytest.raises(sl.PipelineError, match="its window in ms was 1000 and not 2000"):
+    with pytest.raises(sl.PipelineError, match="its window in ms changed from 1000 to 2000"):
         run(cluster, window="2s")
     assert run(cluster) == [1500, 1600]

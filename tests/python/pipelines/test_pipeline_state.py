@@ -70,10 +70,10 @@ def test_a_call_gets_only_its_keys_and_a_reset_empties_the_state(own: sl.Cluster
     assert got[4:] == [{}]
 
     other = own.pipeline("p", count, inputs={**inputs, "totals": sl.state(key="n", schema=TOTAL)})
-    with pytest.raises(sl.PipelineError, match="the key in topic p-state-totals was"):
+    with pytest.raises(sl.PipelineError, match="the key in topic p-state-totals changed from"):
         other.run(until="latest")
     own.admin().delete_topics(["p-state-totals"])
-    with pytest.raises(sl.PipelineError, match="topic p-state-totals, or its first records, were deleted"):
+    with pytest.raises(sl.PipelineError, match="topic p-state-totals or its earliest records were deleted"):
         counting.run(until="latest")
 
 
@@ -160,7 +160,7 @@ def test_mistakes_with_a_state_are_named() -> None:
         applied({"totals": ADD}, frame, states=states, tombstones="gone")
     with pytest.raises(TypeError, match="cannot be stored"):
         sl.state(key="user", schema={**TOTAL, "span": pa.duration("s")})
-    with pytest.raises(ValueError, match="must name columns of the schema"):
+    with pytest.raises(ValueError, match="must name non-nested schema columns"):
         sl.state(key="who", schema=TOTAL)
 
 
@@ -355,7 +355,7 @@ def test_a_run_warns_of_a_state_that_is_hidden_from_its_rows(
             pipeline.run(until="latest")
         producer.send_table(orders, [{"id": 100 + n, "buyer": n % 5} for n in range(20)])
         pipeline.run(until="latest")
-    assert ["only the keys of its rows" in str(it.message) for it in caught] == [True] * (key == "id")
+    assert ["only the state rows for its own keys" in str(it.message) for it in caught] == [True] * (key == "id")
 
 
 def test_the_warning_of_a_lag_names_the_state(cluster: sl.Cluster, topic: sl.Topic) -> None:

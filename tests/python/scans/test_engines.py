@@ -98,7 +98,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
     table = reader.load(scan.topic).toArrow()
     assert by_id(table) == ROWS
     assert table["key"][0].as_py().startswith(b"\xff")
-    with pytest.raises(Exception, match="belong in a properties file"):
+    with pytest.raises(Exception, match="put client settings in a properties file"):
         reader.option("sasl.password", "secret").load(scan.topic)
 
 
@@ -124,5 +124,5 @@ def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.C
         assert catch_up() == list(range(end))
     cluster.admin().delete_topics([topic.name])
     fill(cluster, cluster.create_topic(topic.name, num_partitions=2).name, ROWS[:30])
-    with pytest.raises(Exception, match="created again"):
+    with pytest.raises(Exception, match="recreated"):
         catch_up()

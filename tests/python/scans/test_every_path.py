@@ -20,7 +20,7 @@ import strandline as sl
 from strandline.scan import _reading as reading
 from support.schemas import seeds
 
-pytestmark = pytest.mark.filterwarnings("ignore:column . has the JSON of its values as text")
+pytestmark = pytest.mark.filterwarnings("ignore:column . has mixed types")
 
 #: The ways to read a whole scan as the cells of its column `a`.
 READERS: dict[str, Callable[[sl.Scan], list[Any]]] = {
@@ -50,12 +50,12 @@ def test_a_late_value_does_not_become_null_in_silence(
     topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     producer.send_table(topic.name, [{"a": 2.5 if row == 400 else 1} for row in range(1_300)])
-    with pytest.warns(UserWarning, match="values of a are read as null.*give a schema"):
+    with pytest.warns(UserWarning, match="values of a are read as null.*pass a schema"):
         pa.table(topic.scan(value_format="json", errors="null"))
     monkeypatch.setattr(reading, "_CHECKED_BYTES", 1_000)
     for errors in ("raise", "null"):
         for name in ("lazy", "duckdb"):
-            with pytest.raises(Exception, match="give a schema"):
+            with pytest.raises(Exception, match="pass a schema"):
                 READERS[name](topic.scan(value_format="json", errors=errors))
 
 
@@ -301,6 +301,6 @@ def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> 
 def test_a_time_that_python_lacks_is_text_in_pandas(topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"day": 146_097 * 100, "times": ["00:00:00.000000001"], "fine": 0})
     schema = pa.schema({"day": pa.date32(), "times": pa.list_(pa.time64("ns")), "fine": pa.date32()})
-    with pytest.warns(UserWarning, match="its dates and times as text"):
+    with pytest.warns(UserWarning, match="dates or times that were converted to text"):
         [row] = topic.to_pandas(value_format="json", schema=schema).to_dict("records")
     assert (row["day"], [*row["times"]], row["fine"]) == ("41970-01-01", ["00:00:00.000000001"], dt.date(1970, 1, 1))

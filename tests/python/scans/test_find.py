@@ -150,10 +150,10 @@ def test_it_names_what_it_leaves_out() -> None:
                 producer.send(name, "tea")
         cluster.admin().create_acls([Acl("User:*", "DESCRIBE", "TOPIC", "secret")])
         client = sl.connect(cluster.bootstrap_servers)
-        with pytest.warns(UserWarning, match="may not read them: secret"):
+        with pytest.warns(UserWarning, match="is not authorized to read: secret"):
             hits = client.find("tea")
         assert (len(hits), hits.unreadable) == (2, ["secret"])
-        with pytest.warns(UserWarning, match="more records match: these are the oldest 1"):
+        with pytest.warns(UserWarning, match="more records match: showing the oldest 1"):
             assert len(client.find("tea", "open", limit=1)) == 1
         with pytest.raises(UnknownTopicOrPartitionError):
             client.find("tea", "opne")

@@ -57,7 +57,7 @@ def column(topic: sl.Topic, name: str = "a", **options: object) -> list[object]:
         ("1", "NaN", 1.0, math.nan),
     ],
 )
-@pytest.mark.filterwarnings("ignore:column .* has the JSON of its values as text")
+@pytest.mark.filterwarnings("ignore:column .* has mixed types")
 def test_late_values_are_read_as_they_were_sent(
     sent: Callable[..., sl.Topic], early: str, late: str, first: object, last: object
 ) -> None:
@@ -85,7 +85,7 @@ def test_a_new_field_is_a_column_or_one_warning(
     # The columns of a reader that returns batches are fixed when it starts.
     for read in (lambda: list(scan.to_batches()), lambda: pa.table(scan), lambda: pl.DataFrame(scan)):
         with pytest.warns(
-            UserWarning, match=r"fields without a column.*: at\.y \(1 record\), timestamp \(1 record\)"
+            UserWarning, match=r"missing from the inferred schema.*: at\.y \(1 record\), timestamp \(1 record\)"
         ) as caught:
             read()
         assert len(caught) == 1
@@ -173,7 +173,7 @@ def test_a_name_in_another_encoding_warns(sent: Callable[..., sl.Topic]) -> None
 
 @pytest.mark.parametrize(
     ("data", "expected"),
-    [(b"\x06Ann\x54", "it is Avro .* with schema id 7"), (b"\0\x0a\x03Ann\x10\x2a", "it is Protobuf")],
+    [(b"\x06Ann\x54", r"it is Avro .* \(schema id 7"), (b"\0\x0a\x03Ann\x10\x2a", "it is Protobuf")],
 )
 def test_values_with_a_schema_id_are_named(sent: Callable[..., sl.Topic], data: bytes, expected: str) -> None:
     topic = sent(framed(data))
@@ -298,7 +298,7 @@ def test_names_that_would_become_one_are_reported(topic: sl.Topic, producer: sl.
     with pytest.raises(ValueError, match="two fields are named '1'"):
         producer.send_table(topic.name, [{1: "a", "1": "b"}])
     producer.send(topic.name, {"Key": 1}).result()
-    with pytest.warns(UserWarning, match="Key means the column key"):
+    with pytest.warns(UserWarning, match="Key refers to the column key"):
         topic.scan(value_format="json").to_duckdb()
 
 
@@ -340,5 +340,5 @@ def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Clus
 def test_numbers_that_become_text_are_reported(topic: sl.Topic, producer: sl.Producer, place: str, method: str) -> None:
     for number in ("19.99", "33.33333333333333333333333333"):
         producer.send(topic.name, f'{{"x":{place % number}}}').result()
-    with pytest.warns(UserWarning, match="column x has the JSON of its values as text"):
+    with pytest.warns(UserWarning, match="column x has mixed types"):
         getattr(topic.scan(value_format="json"), method)()

@@ -113,14 +113,14 @@ def test_columns_of_libraries_are_offsets_by_partition(ten: sl.Topic) -> None:
 @pytest.mark.parametrize(
     ("position", "error"),
     [
-        ("40", "may be an offset or a time"),
-        (-5, r"at least 0.*tail\(5\)"),
+        ("40", "could be an offset or a time"),
+        (-5, r"cannot be negative.*tail\(5\)"),
         ({0: -1}, "of partition 0 is -1"),
         ([1.5], "must be an integer"),
         (1_704_067_200, "as an offset .* looks like a time.*'s'"),
         (np.int64(1_704_067_200_000), "as an offset .* looks like a time.*'ms'"),
         (2**70, "63 bits"),
-        (dt.timedelta(hours=-1), "in the past or in the future"),
+        (dt.timedelta(hours=-1), "is ambiguous"),
     ],
 )
 def test_an_ambiguous_position_is_refused(topic: sl.Topic, position: Any, error: str) -> None:
@@ -241,7 +241,7 @@ def test_offsets_are_not_committed_for_a_topic_that_was_created_again(
     scan = topic.scan(sl.committed(topic.name))
     cluster.admin().delete_topics([topic.name])
     cluster.create_topic(topic.name)
-    with pytest.raises(sl.KafkaError, match="created again"):
+    with pytest.raises(sl.KafkaError, match="recreated"):
         scan.commit()
 
 

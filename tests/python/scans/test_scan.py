@@ -241,7 +241,7 @@ def test_a_table_outlives_its_topic_and_its_cluster() -> None:
         cluster.topic("short-lived").delete()
     gc.collect()
     assert first.to_series().to_list()[4_999] == f"{LONG} 4999".encode()
-    with pytest.raises(pa.ArrowInvalid, match="the log of short-lived-0 does not exist any more"):
+    with pytest.raises(pa.ArrowInvalid, match="the log of short-lived-0 no longer exists"):
         reader.read_all()
 
 
@@ -300,7 +300,7 @@ def test_invalid_json_is_an_error(flights: sl.Topic) -> None:
         scan.to_polars()
     with pytest.raises(TypeError, match=r"schema is list: it must be a pyarrow\.Schema"):
         flights.scan(value_format="json", schema=["carrier"])
-    with pytest.raises(TypeError, match="field carrier of the schema is str: a dict needs Arrow's types"):
+    with pytest.raises(TypeError, match="schema field carrier is str: a dict schema requires Arrow types"):
         flights.scan(value_format="json", schema={"carrier": str})
     with pytest.raises(ValueError, match='value_format is "binary"'):
         flights.scan(schema=schema)

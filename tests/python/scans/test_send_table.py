@@ -420,7 +420,7 @@ def test_an_exception_of_the_source_is_the_cause_of_a_value_error(cluster: sl.Cl
         raise RuntimeError("the well is dry")
 
     with cluster.producer() as producer:
-        sentence = r"from row 2 on \(the rows before it were sent\).*the well is dry"
+        sentence = r"starting at row 2 \(the rows before it were sent\).*the well is dry"
         with pytest.raises(ValueError, match=sentence) as raised:
             producer.send_table(topic.name, reader(batches()), value="v")
         assert isinstance(raised.value.__cause__, RuntimeError)

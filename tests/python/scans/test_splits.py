@@ -119,7 +119,7 @@ def test_a_recreated_topic_is_another_topic(cluster: sl.Cluster) -> None:
     cluster.topic("splits-anew").delete()
     fill()
     for scan in scans:
-        with pytest.raises(sl.errors.OffsetOutOfRangeError, match="the log of splits-anew-0 does not exist any more"):
+        with pytest.raises(sl.errors.OffsetOutOfRangeError, match="the log of splits-anew-0 no longer exists"):
             scan.count()
 
 
@@ -145,7 +145,7 @@ def test_a_scan_pickled_by_another_version_is_refused(flights: sl.Topic) -> None
     with pytest.raises(ValueError, match="pickled by another version of strandline"):
         restore({**state, "format": 99})
     del state["ranges"]
-    with pytest.raises(ValueError, match="this is not a pickled scan: it lacks ranges"):
+    with pytest.raises(ValueError, match="this is not a pickled scan: ranges is missing"):
         restore(state)
 
 

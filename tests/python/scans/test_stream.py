@@ -325,7 +325,7 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
-        ({"max_wait": -1}, "max_wait is -1: it must be seconds, at least 0"),
+        ({"max_wait": -1}, "max_wait is -1: it must be a non-negative number of seconds"),
         ({"partitions": [0], "group_id": "g"}, 'because group "g" assigns the partitions'),
         ({"partitions": [7]}, "has no partition 7"),
         ({"start": "soon"}, "start is 'soon'"),
@@ -371,5 +371,5 @@ def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Calla
         put({"b": 1})
         stream.poll(60)
         put({"a": 2})
-        with pytest.warns(UserWarning, match="column a .* give a schema"):
+        with pytest.warns(UserWarning, match="column a .* pass a schema"):
             stream.poll(60)

@@ -118,7 +118,7 @@ def test_tombstones_and_nan_are_written_and_read(cluster: sl.Cluster) -> None:
     )
     with cluster.producer() as producer:
         assert not producer.send_table("marked", rows, key="id", tombstones="gone", allow_nan=True).failed
-        with pytest.raises(ValueError, match="must have booleans"):
+        with pytest.raises(ValueError, match="must contain booleans"):
             producer.send_table("marked", rows, tombstones="x")
     topic = cluster.topic("marked")
     assert topic.to_pyarrow()["value"].to_pylist() == [b'{"x":Infinity}', None, b'{"x":null}', b'{"x":NaN}']

@@ -199,7 +199,7 @@ def test_epoch_milliseconds_in_a_field_of_microseconds_are_written_with_a_warnin
         async with topic.cluster.async_producer() as producer:
             await producer.send_table(topic.topic, table, **options)
 
-    doubt = "field at is read as microseconds since 1970, and its numbers look like milliseconds"
+    doubt = "field at is read as microseconds since 1970, but its numbers look like milliseconds"
     for options in declarations:
         for table in tables:
             with pytest.warns(UserWarning, match=doubt):
@@ -274,12 +274,15 @@ def test_a_value_that_contains_itself_is_refused(topic: Subject) -> None:
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        ({"schema": 5}, "schema is int: it must be a schema of Arrow"),
+        ({"schema": 5}, "schema is int: it must be an Arrow schema"),
         ({"schema": "{"}, "not valid Avro"),
         ({"schema": AVRO, "value_format": "protobuf"}, "the schema is in Avro"),
         ({"schema": AVRO, "value_format": "json"}, "the schema is in Avro"),
         ({"schema": Order, "value_format": "xml"}, 'value_format is "xml"'),
-        ({"schema": Everything, "value_format": "protobuf"}, "field day has the type date32, which Protobuf lacks"),
+        (
+            {"schema": Everything, "value_format": "protobuf"},
+            "field day has the type date32, which Protobuf does not support",
+        ),
         ({"schema": dataclasses.make_dataclass("D", [("a", dict)])}, "field a is <class 'dict'>"),
     ],
 )
@@ -450,7 +453,7 @@ def test_epoch_milliseconds_warn_in_a_state_of_microseconds() -> None:
         "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
     }
     pipeline = sl.Pipeline(None, "p", {"last": "SELECT id, t FROM rows"}, inputs=inputs)
-    with pytest.warns(UserWarning, match="look like times in milliseconds"):
+    with pytest.warns(UserWarning, match="look like timestamps in milliseconds"):
         pipeline.apply({"rows": pa.table({"id": [1], "t": [1_767_268_800_000]})})
 
 
@@ -465,7 +468,9 @@ def test_the_objects_of_a_frame_keep_their_own_types(topic: Subject, form: Any) 
     assert topic.rows("json" if form == "json" else "schema", schema=schema) == expected
 
 
-@pytest.mark.parametrize(("schema", "problem"), [("{", "not valid Avro"), ({"other": Total}, "lacks the output out")])
+@pytest.mark.parametrize(
+    ("schema", "problem"), [("{", "not valid Avro"), ({"other": Total}, "has no entry for the output topic out")]
+)
 def test_a_wrong_output_schema_is_refused_at_once(schema: Any, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         sl.Pipeline(None, "p", lambda sales: sales, inputs="sales", output="out", output_schema=schema)

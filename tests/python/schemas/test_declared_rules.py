@@ -98,7 +98,7 @@ def test_auto_with_a_schema_refuses_values_without_fields(topic: Subject) -> Non
 
 def pasted(error: object, argument: str = "schema") -> Any:
     """Return the declaration with which an error ends."""
-    return eval(str(error).partition(f"Or declare the types that you mean: {argument}=")[2], {"pa": pa})
+    return eval(str(error).partition(f"Or declare the types explicitly: {argument}=")[2], {"pa": pa})
 
 
 @pytest.mark.parametrize("form", FORMATS[1:])

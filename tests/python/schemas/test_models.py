@@ -125,7 +125,7 @@ def test_a_dict_gets_each_default_and_a_decimal_keeps_its_digits(topic: Subject,
 
 def test_a_required_field_that_no_record_has_warns_at_each_entry(topic: Subject) -> None:
     topic.send_json({"price": 2.5}, {"price": 3})
-    source, lacking = topic.cluster.topic(topic.topic), "requires the field unit_price, and no record"
+    source, lacking = topic.cluster.topic(topic.topic), "requires the field unit_price, but no record"
     options: dict[str, Any] = {"value_format": "json", "schema": Line}
     with pytest.warns(UserWarning, match=lacking):
         source.to_polars(**options)
@@ -147,7 +147,7 @@ def test_what_pydantic_would_refuse_or_find_elsewhere_warns(topic: Subject) -> N
         city: str | None = Field(None, validation_alias=AliasPath("address", "city"))
 
     topic.send_json({"unitPrice": 1, "packSize": "xl"})
-    with pytest.warns(UserWarning, match="pack_size has a value that its enum"):
+    with pytest.warns(UserWarning, match="pack_size contains a value outside its enum"):
         assert topic.rows("json", schema=Line) == [{"unit_price": 1, "pack_size": "xl"}]
     with pytest.warns(UserWarning, match=r"alias path address\.city"):
         topic.scan("json", schema=Nested)

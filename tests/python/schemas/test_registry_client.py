@@ -169,5 +169,5 @@ def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
 
 
 def test_a_key_that_is_not_known_is_named(cluster: sl.Cluster, serve: Serve) -> None:
-    with pytest.warns(UserWarning, match=r"no key max\.retry.*max\.retries"):
+    with pytest.warns(UserWarning, match=r"unknown schema registry setting max\.retry.*max\.retries"):
         assert read(cluster, serve(registry), max_retry=1) == [7]

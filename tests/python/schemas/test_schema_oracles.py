@@ -272,7 +272,7 @@ def holds(cell: Any, value: Any) -> bool:
 @pytest.mark.parametrize("seed", seeds(10))
 @pytest.mark.parametrize("form", ["json", "schema", "debezium"])
 @pytest.mark.soak
-@pytest.mark.filterwarnings("ignore:column .* has the JSON of its values as text")
+@pytest.mark.filterwarnings("ignore:column .* has mixed types")
 def test_json_is_read_as_by_python(topic: Subject, form: str, seed: int) -> None:
     dice = random.Random(seed)
     values = [{"x": dice.random() * 1000, "row": random_object(dice, 3)} for _ in range(dice.choice([2, 5, 30]))]

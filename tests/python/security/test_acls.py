@@ -26,7 +26,7 @@ def test_entries_are_created_listed_and_deleted() -> None:
         assert denied == Acl("User:bob", "WRITE", "TOPIC", "fli", "PREFIXED", "*", "DENY")
         found = admin.describe_acls(resource_type="TOPIC", resource_name="flights", pattern_type="MATCH")
         assert sorted(found) == [reads, denied]
-        with pytest.raises(TypeError, match="name what to delete"):
+        with pytest.raises(TypeError, match="specify at least one field of the ACLs"):
             admin.delete_acls()
         assert admin.delete_acls(resource_name="flights") == [reads]
         assert admin.describe_acls() == [denied]
@@ -65,6 +65,6 @@ def test_the_command_line_manages_entries() -> None:
         assert run("create", "--allow", "User:alice", *operations, "--topic", "flights").returncode == 0
         listed = [json.loads(line) for line in run("list", "--json").stdout.splitlines()]
         assert {entry["operation"] for entry in listed} == {"READ", "DESCRIBE_CONFIGS"}
-        assert run("delete").stderr == "strandline: name what to delete: a resource, --principal or --operation\n"
+        assert run("delete").stderr == "strandline: specify what to delete: a resource, --principal or --operation\n"
         assert "flights" in run("delete", "--topic", "flights").stdout
         assert run("list", "--json").stdout == ""

@@ -99,7 +99,7 @@ def test_a_user_may_do_what_its_entries_allow(brokers: int) -> None:
 
 
 def test_entries_need_users() -> None:
-    with pytest.raises(sl.errors.InvalidRequestError, match="acls needs users"):
+    with pytest.raises(sl.errors.InvalidRequestError, match="acls requires users"):
         sl.Cluster(acls=[])
 
 

@@ -49,7 +49,7 @@ def test_a_user_gets_a_password_and_another_one(secure: sl.Cluster) -> None:
     ("arguments", "error", "sentence"),
     [
         ({"password": ""}, sl.errors.InvalidRequestError, "the password of user bob is empty"),
-        ({"mechanisms": ["PLAIN"]}, sl.errors.InvalidRequestError, "PLAIN has no passwords"),
+        ({"mechanisms": ["PLAIN"]}, sl.errors.InvalidRequestError, "PLAIN does not support setting passwords"),
         ({"mechanisms": ["MD5"]}, sl.errors.InvalidRequestError, "it must be SCRAM-SHA-256 or SCRAM-SHA-512"),
         ({"iterations": 100}, sl.errors.UnacceptableCredentialError, "Too few iterations"),
     ],
@@ -74,7 +74,7 @@ def test_quotas_are_set_and_removed(secure: sl.Cluster) -> None:
     assert admin.describe_quotas(user="<default>") == [Quota("<default>", "x", None, {"consumer_byte_rate": 5.0})]
     with pytest.raises(sl.errors.InvalidRequestError, match="producer_byte_rate is 0"):
         admin.alter_quotas(user="carl", set={"producer_byte_rate": 0})
-    with pytest.raises(TypeError, match="name whose quota"):
+    with pytest.raises(TypeError, match="specify a quota entity"):
         admin.alter_quotas(set={"producer_byte_rate": 1})
 
 
@@ -91,11 +91,11 @@ def test_the_command_line_does_the_same(secure: sl.Cluster, tmp_path: Path) -> N
     run("users", "set", "dora", stdin="hush hush\n")
     assert login(secure, "dora", "hush hush") == []
     assert '{"user":"dora","mechanisms":["SCRAM-SHA-256","SCRAM-SHA-512"]}' in run("users", "list", "--json")
-    assert "there is no password for dora" in run("users", "set", "dora", code=1)
+    assert "no password given for dora" in run("users", "set", "dora", code=1)
     run("users", "delete", "dora")
     assert "describe user dora" in run("users", "delete", "dora", code=1)
     run("quotas", "set", "--ip", "192.0.2.1", "--connection-creation-rate", "10")
     assert "192.0.2.1  connection_creation_rate   10.0" in run("quotas", "list", "--ip", "192.0.2.1")
     run("quotas", "delete", "--ip", "192.0.2.1")
     assert "ip 192.0.2.1 has no quotas" in run("quotas", "delete", "--ip", "192.0.2.1", code=1)
-    assert "name whose quota" in run("quotas", "set", "--request-percentage", "5", code=1)
+    assert "specify a quota entity" in run("quotas", "set", "--request-percentage", "5", code=1)

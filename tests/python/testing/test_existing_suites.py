@@ -143,13 +143,13 @@ def test_the_fixtures_use_the_broker_of_serve_if_it_has_their_port(tmp_path: Pat
     command = [strandline_binary(), "serve", "--listen", f"127.0.0.1:{port}", "--", sys.executable, "-m", "pytest"]
     printed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
     assert "1 passed, 1 warning, 1 error" in printed, printed
-    assert "has no schema registry: give it --override" in printed
+    assert "has no schema registry: restart it with --override" in printed
     assert "strandline_config does not apply" in printed
 
 
 def test_an_address_in_use_is_a_usage_error(pytester: pytest.Pytester, cluster: sl.Cluster) -> None:
     ran = pytester.runpytest_subprocess("-o", f"strandline_listen={cluster.bootstrap_servers}")
-    assert (ran.ret, "no broker can start there" in ran.stderr.str()) == (pytest.ExitCode.USAGE_ERROR, True)
+    assert (ran.ret, "cannot start a broker at" in ran.stderr.str()) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
 def test_a_projects_own_fixtures_leave_the_second_names_alone(pytester: pytest.Pytester) -> None:
@@ -270,6 +270,6 @@ def test_a_library_that_is_too_old_is_named(
 ) -> None:
     monkeypatch.setattr("pyarrow.__version__", "17.0.0")
     cluster.metrics().to_pyarrow()
-    assert "needs pyarrow 18.0 or later, and 17.0.0 is installed" in caplog.text
+    assert "needs pyarrow 18.0 or later, but 17.0.0 is installed" in caplog.text
     with pytest.raises(ImportError, match=r"a pipeline needs pyarrow 18\.0 or later"):
         cluster.pipeline("old", "FROM rows", inputs={"rows": sl.rows("rows")}, output="out")

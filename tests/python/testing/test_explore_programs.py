@@ -212,7 +212,7 @@ def test_a_late_input_is_awaited_with_done() -> None:
 
 def test_a_doubtful_pass_warns(kafka_explore) -> None:
     options = {"seed": with_refunds, "outcome": lambda run: set(shop.saved(run)), "expect": "at_most_once"}
-    with pytest.warns(UserWarning, match="may have missed a mistake") as caught:
+    with pytest.warns(UserWarning, match="may have missed a bug") as caught:
         kafka_explore(partial(reads_refunds_late, pause=1000), kinds=["lose"], max_runs=1, **options)
     for reason in ("has not read the records in refunds", "returns a set"):
         assert any(reason in str(warning.message) for warning in caught)

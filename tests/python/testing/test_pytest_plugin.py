@@ -175,7 +175,7 @@ def test_options_are_those_of_pyproject(pytester: pytest.Pytester) -> None:
         ("strandline_config = ['num.partitions']", "strandline_config: 'num.partitions' is not KEY=VALUE"),
         (
             "strandline_topic_partitions = 'two'",
-            "strandline_topic_partitions is 'two': it must be a number, at least 1",
+            "strandline_topic_partitions is 'two': it must be a positive integer",
         ),
         ("strandline_config = ['num.partition=1']", "InvalidConfigError: *num.partition*"),
     ],
@@ -308,7 +308,7 @@ def test_a_wrong_marker_is_reported(pytester: pytest.Pytester) -> None:
         """
     )
     result = pytester.runpytest_subprocess()
-    result.stdout.fnmatch_lines("*pytest.mark.kafka does not take nodes=: it takes fresh=True, *")
+    result.stdout.fnmatch_lines("*pytest.mark.kafka does not accept nodes=: valid arguments are fresh=True, *")
 
 
 def test_the_marker_also_holds_for_a_fixture_that_is_looked_up(pytester: pytest.Pytester) -> None:

@@ -156,9 +156,9 @@ def test_a_fault_ends_with_its_broker(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     fault = broker.fail_requests("Produce", error=7, times=1)
     broker.kill()
-    with pytest.raises(RuntimeError, match="does not run"):
+    with pytest.raises(RuntimeError, match="is not running"):
         _ = fault.remaining
-    with pytest.raises(RuntimeError, match="does not run"):
+    with pytest.raises(RuntimeError, match="is not running"):
         broker.fail_requests("Produce", error="REQUEST_TIMED_OUT")
     broker.start()
     with pytest.raises(RuntimeError, match="has restarted"):
@@ -172,7 +172,7 @@ def test_invalid_arguments_are_refused(cluster: sl.Cluster) -> None:
     with pytest.raises(ValueError, match=r"api is .Prduce.: it must be one of Produce, Fetch"):
         broker.fail_requests("Prduce", error="REQUEST_TIMED_OUT")
     for error in ("NO_SUCH_ERROR", "NONE", 9999, 0):
-        with pytest.raises(ValueError, match="it must be Kafka's name of an error"):
+        with pytest.raises(ValueError, match="it must be a Kafka error name"):
             broker.fail_requests("Produce", error=error)
     with pytest.raises(ValueError, match="times is 0"):
         broker.fail_requests("Produce", error="REQUEST_TIMED_OUT", times=0)

@@ -132,8 +132,8 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     match folder.to_str() {
         Some(text) if value.is_instance_of::<PyString>() && text.split(',').all(is_address) && !folder.exists() => {
             Err(PyValueError::new_err(format!(
-                "{name} is '{text}', which is an address: Cluster starts new brokers in a folder. To reach running \
-                 brokers, write strandline.connect('{text}'); for a folder of this name, write './{text}'"
+                "{name} is '{text}', which is an address: Cluster starts new brokers in a directory. To connect to \
+                 running brokers, use strandline.connect('{text}'); for a directory with this name, use './{text}'"
             )))
         }
         _ => strandline_config::rules::check_data_dir(name, &folder).map(|()| folder).map_err(PyValueError::new_err),
@@ -155,8 +155,8 @@ pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf
     };
     match folder.to_str() {
         Some(text) if text.split(',').all(is_broker) && !folder.exists() => Err(PyValueError::new_err(format!(
-            "{name} is '{text}', which is an address: it must be the folder of a stopped broker, a snapshot, or the URL \
-             of an object store. To reach running brokers, write strandline.connect('{text}')"
+            "{name} is '{text}', which is an address: it must be the data directory of a stopped broker, a snapshot, \
+             or the URL of an object store. To connect to running brokers, use strandline.connect('{text}')"
         ))),
         _ => Ok(folder),
     }

@@ -128,7 +128,7 @@ faces! {
             let texts = [principal, operation, resource_type, resource_name, pattern_type, host, permission];
             let filter = filter(texts)?;
             if filter == Default::default() {
-                return Err(PyTypeError::new_err("name what to delete: at least one field of the ACLs"));
+                return Err(PyTypeError::new_err("specify at least one field of the ACLs to delete"));
             }
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.delete_acls(&filter).await }, |py, found| {

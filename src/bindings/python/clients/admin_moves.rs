@@ -66,7 +66,8 @@ impl Moving {
                 report = &mut moves => Some(report?),
                 () = &mut late, if self.within.is_some() => {
                     let (within, progress) = (self.within.unwrap_or_default(), changes.borrow().clone());
-                    let sentence = format!("the moves go on after {within:?}, and the same call waits for them again: {progress}");
+                    let sentence = format!("partitions are still moving after {within:?} (repeat the call to keep \
+                                            waiting): {progress}");
                     return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, sentence));
                 }
             };

@@ -49,7 +49,7 @@ pub(crate) struct Topic {
 
 /// Returns the result of a call with a single item.
 fn only<K, T>(each: Result<Vec<(K, Result<T>)>>) -> Result<T> {
-    let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not answer"));
+    let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not respond"));
     each?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
 }
 
@@ -121,7 +121,7 @@ async fn sizes(admin: &Client, view: &TopicView) -> Result<(i64, Option<i64>)> {
 }
 
 fn no_remote_size() -> PyErr {
-    let sentence = "the brokers cannot read the object store: local_size has the part on their disks";
+    let sentence = "the brokers cannot read the object store: local_size reports the size on their local disks";
     errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence.to_owned())
 }
 

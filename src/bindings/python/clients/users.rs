@@ -207,7 +207,7 @@ faces! {
             let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
             let entity = QuotaEntity { user, client_id, ip };
             if entity == QuotaEntity::default() {
-                return Err(PyTypeError::new_err("name whose quota: user=NAME, client_id=ID or ip=ADDRESS"));
+                return Err(PyTypeError::new_err("specify a quota entity: user=NAME, client_id=ID or ip=ADDRESS"));
             }
             let mut limits = Vec::new();
             for (limit, value) in set.as_deref().into_iter().flatten() {

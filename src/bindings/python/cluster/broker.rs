@@ -330,7 +330,9 @@ impl Network {
                 return Err(PyValueError::new_err(format!("there is no broker {id}: the brokers are {known:?}")));
             }
             if !seen.insert(*id) {
-                return Err(PyValueError::new_err(format!("broker {id} is in two groups: it can be in one")));
+                return Err(PyValueError::new_err(format!(
+                    "broker {id} is in two groups: each broker can be in only one"
+                )));
             }
         }
         self.change(py, move |links| links.partition(&groups))

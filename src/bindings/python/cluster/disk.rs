@@ -66,7 +66,7 @@ impl Disk {
 
     fn breaks(&self, py: Python<'_>, breakage: Breakage, files: Option<String>, times: Option<u64>) -> PyResult<()> {
         if times == Some(0) {
-            return Err(PyValueError::new_err("times is 0: it must be at least 1, or None for ever"));
+            return Err(PyValueError::new_err("times is 0: it must be at least 1, or None for no limit"));
         }
         let fault = DiskFault { breakage, names: files, times };
         self.wait(py, |brokers, id| async move { brokers.local().break_disk(id, fault).await })
@@ -105,7 +105,9 @@ impl Disk {
             (false, true) => Breakage::Writes,
             (true, false) => Breakage::Reads,
             (true, true) => Breakage::All,
-            (false, false) => return Err(PyValueError::new_err("reads and writes are False: nothing would fail")),
+            (false, false) => {
+                return Err(PyValueError::new_err("reads and writes are both False: set at least one to True"));
+            }
         };
         self.breaks(py, breakage, files, times)
     }

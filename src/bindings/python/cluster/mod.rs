@@ -290,7 +290,7 @@ impl Cluster {
         }
         for (key, value) in convert::configs(config.as_deref(), configs)? {
             if brokers > 1 && OF_EACH.contains(&key.as_str()) {
-                let sentence = format!("{key} is each broker's own: with brokers={brokers} the cluster gives it");
+                let sentence = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
                 return Err(errors::invalid(sentence));
             }
             settings.set(&key, &value);
@@ -411,7 +411,7 @@ impl Cluster {
     fn iceberg_catalog_url(&self) -> PyResult<String> {
         let urls = self.inner.get()?.0.local.iceberg_catalogs();
         match urls.is_empty() {
-            true => Err(errors::invalid("this cluster has no catalog of tables: start it with iceberg=True")),
+            true => Err(errors::invalid("this cluster has no Iceberg catalog: start it with iceberg=True")),
             false => Ok(urls.join(",")),
         }
     }

@@ -55,14 +55,14 @@ fn code(error: &Bound<'_, PyAny>) -> PyResult<ErrorCode> {
     found.filter(|code| !code.is_none()).ok_or_else(|| {
         let shown = error.repr().map_or_else(|_| "?".to_owned(), |shown| shown.to_string());
         PyValueError::new_err(format!(
-            "error is {shown}: it must be Kafka's name of an error (\"NOT_LEADER_OR_FOLLOWER\"), or its code"
+            "error is {shown}: it must be a Kafka error name (\"NOT_LEADER_OR_FOLLOWER\"), or its code"
         ))
     })
 }
 
 fn check_times(times: Option<u64>) -> PyResult<()> {
     match times {
-        Some(0) => Err(PyValueError::new_err("times is 0: it must be at least 1, or None for all")),
+        Some(0) => Err(PyValueError::new_err("times is 0: it must be at least 1, or None for no limit")),
         _ => Ok(()),
     }
 }

@@ -59,7 +59,7 @@ impl Cluster {
         let (brokers, admin, configs) =
             (self.running()?, self.source()?.asker()?, convert::configs(config.as_deref(), configs)?);
         if let Some((key, _)) = configs.iter().find(|(key, _)| OF_EACH.contains(&key.as_str())) {
-            return Err(errors::invalid(format!("{key} is each broker's own: the cluster gives it")));
+            return Err(errors::invalid(format!("{key} is a per-broker setting: the cluster assigns it")));
         }
         let local = brokers.local().clone();
         if local.ids().len() >= MAX_BROKERS as usize {

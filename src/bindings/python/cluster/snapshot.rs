@@ -50,7 +50,7 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
         };
         match Python::try_attach(call) {
             Some(result) => result.map_err(|error| format!("mask failed: {error}")),
-            None => Err("the interpreter ends".to_owned()),
+            None => Err("the interpreter is shutting down".to_owned()),
         }
     })))
 }

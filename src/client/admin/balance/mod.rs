@@ -122,13 +122,13 @@ impl Admin {
         let mut report = survey.report(&plan.moves);
         report.notes.extend(survey.closed.iter().cloned());
         if !plan.is_even {
-            let note = "bytes stay more than 10 % from even, because of the racks or the sizes of the partitions";
+            let note = "disk usage remains more than 10% out of balance because of rack placement or partition sizes";
             report.notes.push(note.to_owned());
         }
         if !options.dry_run {
             let mut mover = Mover::new(self, options);
             if !mover.run(&survey, &report.moves, false).await? {
-                report.notes.push("some partitions changed meanwhile, and did not move: balance again".to_owned());
+                report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
             mover.elect_preferred(None).await?;
             report.notes.extend(mover.finish().await?);
@@ -145,7 +145,7 @@ impl Admin {
     /// nothing has changed then. The errors of the requests.
     pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<Report> {
         if leaving.is_empty() {
-            return Err(ClientError::invalid("there is no broker to drain: name at least one"));
+            return Err(ClientError::invalid("specify at least one broker to drain"));
         }
         let mut survey = Survey::of(self, leaving).await?;
         let mut report = survey.drained()?;
@@ -201,14 +201,13 @@ impl Admin {
             let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
             if target.is_empty() || distinct.len() < target.len() || !target.iter().all(is_known) {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
-                let sentence =
-                    format!("the replicas are {target:?}: they must be some of the brokers {ids:?}, each once");
+                let sentence = format!("invalid replicas {target:?}: expected distinct brokers from {ids:?}");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
             }
             let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
             if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
-                let sentence = format!("broker {id} is cordoned: `strandline cluster uncordon {id}` ends that");
+                let sentence = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
             }
@@ -221,7 +220,7 @@ impl Admin {
         if !options.dry_run {
             let mut mover = Mover::new(self, options);
             if !mover.run(&survey, &report.moves, true).await? {
-                report.notes.push("some topics were deleted meanwhile, and did not move".to_owned());
+                report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
             report.notes.extend(mover.finish().await?);
         }

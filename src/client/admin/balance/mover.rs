@@ -195,11 +195,12 @@ impl<'a> Mover<'a> {
     pub(super) async fn finish(self) -> Result<Option<String>> {
         let admin = self.admin;
         if self.options.throttle.is_none() {
-            let note = "brokers have a throttle, which stays: a run with a throttle removes it at its end";
+            let note = "an existing replication throttle remains in place: a run that sets a throttle removes it on \
+                 completion";
             return Ok(admin.with_running_brokers(|| has_rate(admin)).await?.then(|| note.to_owned()));
         }
         if !admin.list_reassignments(None).await?.is_empty() {
-            return Ok(Some("other partitions are being moved, so the throttle stays".to_owned()));
+            return Ok(Some("other partitions are being moved, so the throttle remains in place".to_owned()));
         }
         let mut topics = Vec::new();
         for topic in admin.list_topics(true).await? {

@@ -100,7 +100,8 @@ impl Survey {
         let hidden = stored.intersection(&self.hidden).cloned().collect();
         let Some(topic) = admin.first_forbidden(hidden).await? else { return Ok(()) };
         let sentence = format!(
-            "it has replicas of topic {topic}, which this user may not describe: allow it DESCRIBE on all topics"
+            "it has replicas of topic {topic}, which this user is not authorized to describe: grant DESCRIBE on all \
+             topics"
         );
         Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
     }
@@ -128,13 +129,13 @@ impl Survey {
                         let size = sizes.entry(replica.partition).or_default();
                         *size = u64::try_from(replica.size).unwrap_or(0).max(*size);
                     }
-                    is_cordoned.then(|| format!("is cordoned (`strandline cluster uncordon {id}` ends that)"))
+                    is_cordoned.then(|| format!("is cordoned (undo with `strandline cluster uncordon {id}`)"))
                 }
             };
             let role = match problem {
                 _ if leaving.contains(&id) => Role::Leaving,
                 Some(problem) => {
-                    self.closed.push(format!("broker {id} {problem}, so its partitions stay as they are"));
+                    self.closed.push(format!("broker {id} {problem}, so its partitions are not moved"));
                     Role::Closed
                 }
                 None => Role::Open,
@@ -160,8 +161,8 @@ impl Survey {
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
             let (name, factor) = (&self.names[partition], self.partitions[partition].replicas.len());
             let sentence = format!(
-                "{name} has {factor} replicas, and only brokers {open:?} can get new ones: add a broker, or reassign it to \
-                 fewer replicas"
+                "{name} has {factor} replicas, but only brokers {open:?} can accept new ones: add a broker, or \
+                 reassign it to fewer replicas"
             );
             refused(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
         })?;
@@ -188,7 +189,7 @@ impl Survey {
             let count = plan.fewer_racks;
             report
                 .notes
-                .push(format!("{count} partitions end in fewer racks, because no other rack has a broker for them"));
+                .push(format!("{count} partitions will span fewer racks because no other rack has a broker for them"));
         }
         Ok(report)
     }
@@ -216,7 +217,8 @@ impl Survey {
         let hidden = self.hidden.first().map(|topic| {
             let count = self.hidden.len();
             format!(
-                "{count} topics such as {topic} do not move: this user may not describe them, or they are being deleted"
+                "{count} topics such as {topic} are not moved: this user is not authorized to describe them, or they \
+                 are being deleted"
             )
         });
         let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();

@@ -147,7 +147,7 @@ mod tests {
         let text = found(&bootstrap_only(Failure::Refused), Code::BootstrapUnreachable);
         assert!(text.contains("nothing listens on this port"), "{text}");
         let text = found(&bootstrap_only(Failure::Silent(Stage::Asking)), Code::BootstrapUnreachable);
-        assert!(text.contains("does it expect TLS"), "{text}");
+        assert!(text.contains("whether it requires TLS"), "{text}");
         assert!(found(&bootstrap_only(Failure::Tls("why".into())), Code::TlsFailed).contains("why"));
         assert!(found(&bootstrap_only(Failure::Login("login as bob".into())), Code::LoginFailed).contains("bob"));
     }

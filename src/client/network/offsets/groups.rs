@@ -175,7 +175,7 @@ pub fn of_current_topics(
 ) -> HashMap<TopicPartition, CommittedOffset> {
     let differ = |own: Uuid, current: Uuid| own != current && !own.is_zero() && !current.is_zero();
     for (partition, _) in offsets.extract_if(|name, offset| differ(offset.topic_id, view.topic_id(&name.topic))) {
-        tracing::warn!(%partition, "the topic was created again, so the offset of the old one is not committed");
+        tracing::warn!(%partition, "the topic was recreated, so the old topic's offset was not committed");
     }
     offsets
 }

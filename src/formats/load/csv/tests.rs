@@ -80,8 +80,8 @@ fn rows_not_sent_and_columns_left_as_text_are_reported() {
     assert_eq!(
         notices,
         [
-            "line 1 (\"Sales of 2024\") is above the names of the columns: it is not sent",
-            "column \"sum\" is sent as text: 1.234 may be 1.234 or 1234; --decimal makes it a number",
+            "line 1 (\"Sales of 2024\") is above the header: it is not sent",
+            "column \"sum\" is sent as text: 1.234 may be 1.234 or 1234; use --decimal to parse it as a number",
         ]
     );
     let comma = CsvOptions { decimal: Some(Decimal::Comma), ..CsvOptions::default() };
@@ -175,7 +175,7 @@ fn a_column_of_numbers_with_a_text_names_its_line() {
     assert_eq!(notices, ["column \"house\" is sent as text: \"12a\" in line 4 is not a number"]);
     let (records, notices) = read("id,x\n1,1.5\n2,n/a\n3,\n4,-\n", &CsvOptions::default()).unwrap();
     assert_eq!(records[1].1, r#"{"id":2,"x":null}"#);
-    let notice = "column \"x\": \"n/a\" in line 3 (and 1 more) is sent as null; --text \"x\" keeps the text";
+    let notice = "column \"x\": \"n/a\" in line 3 (and 1 more) is sent as null; use --text \"x\" to keep the text";
     assert_eq!(notices, [notice]);
 }
 
@@ -190,14 +190,14 @@ fn line_ends_change_no_record_and_no_report() {
 #[test]
 fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
     for (text, expected) in [
-        ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: put texts with ','"),
+        ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: quote values that contain ','"),
         ("a,b\n1,x\n2,\"open\n3,y\n", "line 3 has a quotation mark that is never closed"),
         ("a,b\n\"1,x\n2,y", "line 2 has a quotation mark that is never closed"),
         ("a,a\n1,2\n", "line 1 has two columns with the name \"a\""),
         ("1,2\n3,4\n", "line 1 has numbers instead of column names"),
         ("a,,c\n1,2,3\n", "column 2 has a value (\"2\" in line 2) but no name"),
         ("id;name,first\n1;Smith,Ann\n", "its separator may be ',' or ';'"),
-        ("", "it has no line with column names"),
+        ("", "it has no header line"),
     ] {
         let error = read(text, &CsvOptions::default()).unwrap_err();
         assert!(error.starts_with(expected), "{text:?}: {error}");

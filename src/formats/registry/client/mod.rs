@@ -31,7 +31,7 @@ const MAX_REFERENCES: usize = 1000;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryError {
     /// None of its servers can be reached, or they answer with something else.
-    #[error("the schema registry did not answer: {0}")]
+    #[error("the schema registry did not respond: {0}")]
     Unreachable(String),
     /// It refused the request.
     #[error("schema registry at {url}: {message} (error {code})")]
@@ -347,6 +347,7 @@ fn read(answer: &Value) -> Result<Definition> {
     let text = |key: &str| answer.get(key).and_then(Value::as_str);
     let kind = text("schemaType").map_or(Some(SchemaType::Avro), SchemaType::named);
     let kind = kind.ok_or_else(|| RegistryError::Schema(format!("a schema has the type {}", answer["schemaType"])))?;
-    let schema = text("schema").ok_or_else(|| RegistryError::Unreachable("an answer has no schema".to_owned()))?;
+    let schema =
+        text("schema").ok_or_else(|| RegistryError::Unreachable("the response contains no schema".to_owned()))?;
     Ok(Definition::new(kind, schema).described_by(answer))
 }

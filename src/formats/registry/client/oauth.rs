@@ -34,7 +34,7 @@ impl TokenSource for Issuer {
                 exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);
             let response = tokio::select! {
                 response = sending => response,
-                () = clock.sleep(self.timeout) => Err(format!("{} did not answer in {:?}", self.url.host, self.timeout)),
+                () = clock.sleep(self.timeout) => Err(format!("{} did not respond within {:?}", self.url.host, self.timeout)),
             };
             let temporary =
                 |reason| TokenError { sentence: format!("the token endpoint at {reason}"), retriable: true };

@@ -42,7 +42,7 @@ impl RegistryClient {
                 let answered = tokio::select! {
                     answered = self.exchange(target, token.as_deref(), content) => answered,
                     () = self.clock.sleep(self.settings.timeout) => {
-                        Err(format!("{}: no answer within {:?}", url.authority(), self.settings.timeout))
+                        Err(format!("{}: no response within {:?}", url.authority(), self.settings.timeout))
                     }
                 };
                 match answered {
@@ -108,17 +108,16 @@ fn understood(url: &Url, response: &Response) -> Result<Value> {
     let at = url.authority();
     let value = serde_json::from_slice::<Value>(&response.body);
     if (200..300).contains(&response.status) {
-        return value.map_err(|_| {
-            RegistryError::Unreachable(format!("{at} answers with something else than JSON: is it a registry?"))
-        });
+        return value
+            .map_err(|_| RegistryError::Unreachable(format!("{at} did not return JSON: is it a schema registry?")));
     }
     let value = value.unwrap_or_default();
     let message = match (value.get("message").and_then(Value::as_str), response.status) {
         (Some(message), _) => message.to_owned(),
-        (None, 401) => "it requires authentication, or refuses these credentials".to_owned(),
-        (None, 403) => "it does not allow this".to_owned(),
-        (None, 404) => "it answers with HTTP status 404: is this the address of a registry?".to_owned(),
-        (None, status) => format!("it answers with HTTP status {status}"),
+        (None, 401) => "it requires authentication, or rejected these credentials".to_owned(),
+        (None, 403) => "permission denied".to_owned(),
+        (None, 404) => "it returned HTTP status 404: is this the address of a registry?".to_owned(),
+        (None, status) => format!("it returned HTTP status {status}"),
     };
     let code = value.get("error_code").and_then(Value::as_i64).unwrap_or(i64::from(response.status));
     Err(RegistryError::Refused { url: at, code, message })

@@ -201,7 +201,7 @@ impl Settings {
             // The value is secret, so only its length is shown.
             let length = value.reveal().len();
             return Err(SetupError(format!(
-                "a login for the schema registry has a line break in its {length} characters"
+                "a schema registry credential ({length} characters) contains a line break"
             )));
         }
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
@@ -250,14 +250,15 @@ fn unknown(key: &str) -> Option<String> {
     let is_known = KEYS.contains(&key) || is_tls(key);
     let shared = |known: &&&str| known.bytes().zip(key.bytes()).take_while(|(one, other)| one == other).count();
     let nearest = KEYS.iter().max_by_key(shared).filter(|nearest| shared(nearest) >= 3);
-    let advice = nearest.map(|nearest| format!(": the nearest one is {nearest}")).unwrap_or_default();
-    (!is_known).then(|| format!("the schema registry's client has no key {key}, so it has no effect{advice}"))
+    let advice = nearest.map(|nearest| format!(": did you mean {nearest}?")).unwrap_or_default();
+    (!is_known).then(|| format!("unknown schema registry setting {key} has no effect{advice}"))
 }
 
 fn number(keys: &Keys<'_>, key: &str, default: f64) -> Result<f64, SetupError> {
     let Some(text) = keys.get(key) else { return Ok(default) };
     let number = text.trim().parse().ok().filter(|number| (0.0..=1e9).contains(number));
-    number.ok_or_else(|| SetupError(format!("{key} of the schema registry is {text}: it must be a number, at least 0")))
+    number
+        .ok_or_else(|| SetupError(format!("schema registry setting {key} is {text}: it must be a non-negative number")))
 }
 
 fn proxy(keys: &Keys<'_>) -> Result<Option<Proxy>, SetupError> {
@@ -265,8 +266,7 @@ fn proxy(keys: &Keys<'_>) -> Result<Option<Proxy>, SetupError> {
     let of_java = given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
     let Some(text) = given("proxy").map(str::to_owned).or(of_java) else { return Ok(None) };
     let (plain, user) = without_user(&text);
-    let wrong =
-        || SetupError("the proxy of the schema registry must be http://HOST:PORT or https://HOST:PORT".to_owned());
+    let wrong = || SetupError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
     let authorization = user.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
     Ok(Some(Proxy { url: Url::parse(&plain).ok_or_else(wrong)?, authorization }))
 }

@@ -94,7 +94,7 @@ impl Groups {
     /// Returns a sentence about the groups that the client may not describe, if there are any.
     pub fn warning(&self) -> Option<String> {
         let ids = Some(self.hidden.join(", ")).filter(|ids| !ids.is_empty())?;
-        Some(format!("these groups are left out, because this client may not describe them: {ids}"))
+        Some(format!("skipped groups that this client is not authorized to describe: {ids}"))
     }
 }
 

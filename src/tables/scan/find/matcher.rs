@@ -41,7 +41,7 @@ impl Matcher {
     /// [`ScanError::Invalid`] if the text is empty or too long.
     pub fn new(text: &str) -> Result<Matcher, ScanError> {
         if text.is_empty() {
-            return Err(ScanError::Invalid("text is empty: give the text to search for".to_owned()));
+            return Err(ScanError::Invalid("text is empty: specify the text to search for".to_owned()));
         }
         let pattern = RegexBuilder::new(&escapes::pattern(text)).case_insensitive(true).build();
         let pattern = pattern.map_err(|_| ScanError::Invalid("text is too long to search for".to_owned()))?;
@@ -141,7 +141,9 @@ impl Decoder {
         let header = record.headers.into_iter().find(|header| header.key == form.header());
         let (id, framed) = framing::split(data, header.and_then(|header| header.value)).ok()?;
         let schema = self.schema(id, form)?;
-        json_text(&schema, framed).map_err(|reason| self.note(form, || format!("{id} does not fit: {reason}"))).ok()
+        json_text(&schema, framed)
+            .map_err(|reason| self.note(form, || format!("{id} does not match the data: {reason}")))
+            .ok()
     }
 
     fn schema(&self, id: SchemaKey, form: Form) -> Option<Arc<Parsed>> {
@@ -162,7 +164,7 @@ impl Decoder {
             known.registry = (self.catalog)(form)?;
         }
         let registry =
-            known.registry.as_ref().ok_or_else(|| ScanError::Invalid("no schema registry is given".into()))?;
+            known.registry.as_ref().ok_or_else(|| ScanError::Invalid("no schema registry is configured".into()))?;
         registry.set_topic(&self.topic);
         Ok(registry.get(&id)?.parsed)
     }

@@ -71,8 +71,9 @@ impl Found {
     /// Returns a sentence for each reason why hits may be missing. `option` is the name of the limit.
     pub fn warnings(&self, option: &str) -> Vec<String> {
         let (topics, count) = (self.unreadable.join(", "), self.hits.len());
-        let unreadable = format!("these topics were not searched, because this client may not read them: {topics}");
-        let more = format!("more records match: these are the oldest {count}; raise {option}, or choose a later start");
+        let unreadable = format!("skipped topics that this client is not authorized to read: {topics}");
+        let more =
+            format!("more records match: showing the oldest {count}; increase {option}, or choose a later start");
         let own = [(!topics.is_empty(), unreadable), (self.has_more, more)];
         own.into_iter().filter(|(holds, _)| *holds).map(|(_, sentence)| sentence).chain(self.notes.clone()).collect()
     }

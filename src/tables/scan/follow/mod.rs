@@ -261,7 +261,7 @@ impl Follow {
                     )
                 ) =>
             {
-                tracing::info!(topic = %self.topic, %error, "offsets were not committed: the group rebalances");
+                tracing::info!(topic = %self.topic, %error, "offsets were not committed: the group is rebalancing");
                 Ok(())
             }
             result => result,

@@ -88,7 +88,7 @@ impl Follow {
         let committer = self.consumer.committer().ok_or_else(no_group)?;
         if self.commits {
             return Err(ClientError::invalid(
-                "the stream commits its offsets itself, also those of aborted transactions: create it with commit=False",
+                "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));
         }
         Ok((committer, of_current_topics(&self.consumer.network().view(), self.given.clone())))

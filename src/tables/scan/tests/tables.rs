@@ -349,11 +349,11 @@ fn invalid_options_are_refused_before_any_row_is_read() {
     let placed = Placed::Column("a".to_owned());
     assert_eq!(
         refused(&batch, TableOptions { partition: placed, ..default() }),
-        "partition: column \"a\" is Utf8: it must have integers"
+        "partition: column \"a\" is Utf8: it must contain integers"
     );
     assert!(
         refused(&batch, TableOptions { timestamp: Some("a".to_owned()), ..default() })
-            .starts_with("timestamp: column \"a\" is Utf8: it must have timestamps, dates")
+            .starts_with("timestamp: column \"a\" is Utf8: it must contain timestamps, dates")
     );
     assert!(
         refused(&batch, TableOptions { headers: Some("numbers".to_owned()), ..default() })

@@ -177,5 +177,5 @@ fn a_batch_of_an_old_format_names_its_offset() {
     let mut lane = Lane::new(SPEC, 0, 0);
     lane.continue_at((0, 0), -1, 0);
     lane.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
-    assert!(lane.failure.is_some_and(|it| it.contains("before Kafka 0.11 at offset 0") && it.contains("--start")));
+    assert!(lane.failure.is_some_and(|it| it.contains("older than Kafka 0.11 at offset 0") && it.contains("--start")));
 }
