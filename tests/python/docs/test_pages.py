@@ -17,8 +17,10 @@ SEARCH_TERMS = {
     "event time": "late-rows.md",
     "fsync": "durability.md",
     "idempotent": "delivery.md",
+    "latency": "benchmarks.md",
     "schema evolution": "schemas.md",
     "stream processing": "pipelines.md",
+    "throughput": "benchmarks.md",
     "watermark": "late-rows.md",
     "zero-copy": "zero-copy.md",
 }
