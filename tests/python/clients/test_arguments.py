@@ -62,7 +62,12 @@ def parameters() -> Iterator[Parameter]:
     """Return the parameters of the stub, each with its type without `None`."""
     tree = ast.parse((ROOT / "python" / "strandline" / "_strandline.pyi").read_text())
     classes = [node for node in tree.body if isinstance(node, ast.ClassDef)]
-    for owner, body in [("", tree.body), *((node.name, node.body) for node in classes)]:
+    bodies = {"": tree.body} | {node.name: node.body for node in classes}
+    # Both kinds of topic implement the methods of their shared base class.
+    shared = bodies.pop("_Scannable")
+    bodies["Topic"] += shared
+    bodies["DataDirTopic"] += shared
+    for owner, body in bodies.items():
         for node in body:
             if isinstance(node, ast.FunctionDef) and not re.fullmatch(EXEMPT, f"{owner}.{node.name}"):
                 for it in [*node.args.args, *node.args.kwonlyargs, *filter(None, [node.args.vararg])]:
