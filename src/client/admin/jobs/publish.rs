@@ -80,6 +80,7 @@ fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) 
         if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
             return Err(Outcome::Deferred);
         }
+        status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
         if job.owner.is_some() {
             // The positions refer to the owner's inputs, which this run may not have resolved.
