@@ -1,12 +1,18 @@
 """Wakes a job that has caught up when a record arrives.
 
-A consumer keeps a fetch waiting at the brokers. Its records are only a signal, and are dropped: the step reads by the
-offsets of the job's state. So a signal that is lost only delays a step until the job's next look.
+A consumer keeps a fetch waiting at the brokers. Its records are only a signal and are discarded, because a step reads
+from the checkpoint's offsets. A lost signal therefore only delays a step until the job's next check.
+
+The consumer is asynchronous and has its own thread. A blocking one wakes ten times a second to check for Ctrl-C, which
+would be the main cost of an idle job.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import threading
+from concurrent import futures
 from typing import TYPE_CHECKING
 
 from strandline import errors
@@ -18,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from strandline._base.clients import Connected
-    from strandline._strandline import Consumer, Message
+    from strandline._strandline import AsyncConsumer, Message
 
 LOG = logging.getLogger("strandline")
 # How often a job checks its inputs without a signal, in seconds. New partitions and deletions send none. The interval
@@ -48,7 +54,8 @@ class Arrivals:
         """Create it. `pause` waits, and may raise to end a wait."""
         self._client = client
         self._pause = pause
-        self._consumer: Consumer | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._consumer: AsyncConsumer | None = None
         self._assigned: set[tuple[str, int]] = set()
         self._ends: dict[tuple[str, int], int] = {}
         # How long the next wait lasts by default.
@@ -56,8 +63,12 @@ class Arrivals:
 
     def close(self) -> None:
         """Close the connections."""
-        if self._consumer is not None:
-            self._consumer.close()
+        if (loop := self._loop) is not None:
+            self._loop = None
+            try:
+                asyncio.run_coroutine_threadsafe(self._close_consumer(), loop).result()
+            finally:
+                loop.call_soon_threadsafe(loop.stop)
 
     def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
         """Wait until a partition has a record at or after its offset in `ends`, for at most `seconds` or `look`."""
@@ -67,39 +78,60 @@ class Arrivals:
             self._ends = data_ends
             self.look = LOOK
         seconds = self.look if seconds is None else seconds
-        longest_poll = min(self.look / 4, _MAX_SLICE)
+        stop_check_interval = min(self.look / 4, _MAX_SLICE)
         self.look = min(2 * self.look, MAX_LOOK)
-        deadline = monotonic() + seconds
         if not ends:
             self._pause(seconds)
             return
+        if self._loop is None:
+            self._loop = asyncio.new_event_loop()
+            threading.Thread(target=_run_loop, args=[self._loop], name="strandline-arrivals", daemon=True).start()
+        self._pause(0)
+        arrival = asyncio.run_coroutine_threadsafe(self._await_record(dict(ends), seconds), self._loop)
         try:
-            consumer = self._consumer_of(ends)
-            while (left := deadline - monotonic()) > 0:
+            while not futures.wait([arrival], stop_check_interval).done:
                 self._pause(0)
-                if _has_news(consumer, ends, min(left, longest_poll)):
-                    self.look = LOOK
-                    return
+            if arrival.result():
+                self.look = LOOK
         except errors.KafkaError as error:
             # The job's own requests decide what an error means.
             LOG.debug("could not wait for records: %s", error)
-            self._pause(min(LOOK, max(0.0, deadline - monotonic())))
+            self._pause(min(LOOK, seconds))
+        finally:
+            arrival.cancel()
 
-    def _consumer_of(self, ends: Mapping[tuple[str, int], int]) -> Consumer:
-        """Return the consumer, with these partitions assigned."""
+    async def _await_record(self, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+        """Return whether a record has arrived in time."""
+        deadline = monotonic() + seconds
         if self._consumer is None:
-            self._consumer = self._client.consumer(config=_CONFIGS)
+            self._consumer = self._client.async_consumer(config=_CONFIGS)
         if ends.keys() != self._assigned:
             self._consumer.assign([TopicPartition(*key) for key in ends])
             for key in ends.keys() - self._assigned:
                 self._consumer.seek(TopicPartition(*key), ends[key])
             self._assigned = set(ends)
-        return self._consumer
+        while (left := deadline - monotonic()) > 0:
+            if await _has_news(self._consumer, ends, left):
+                return True
+        return False
+
+    async def _close_consumer(self) -> None:
+        cancelled = asyncio.all_tasks() - {asyncio.current_task()}
+        await asyncio.gather(*cancelled, return_exceptions=True)
+        if self._consumer is not None:
+            await self._consumer.close()
 
 
-def _has_news(consumer: Consumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    try:
+        loop.run_forever()
+    finally:
+        loop.close()
+
+
+async def _has_news(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
     """Poll once, and return whether a record is new. A consumer that is behind the job skips to the job's offset."""
-    messages = consumer.poll(timeout=seconds)
+    messages = await consumer.poll(timeout=seconds)
     positions = {(message.topic, message.partition): message.offset + 1 for message in messages}
     for key, position in positions.items():
         if position < ends[key]:

@@ -350,25 +350,32 @@ class Ownership(Generic[StateT]):
         self._format = state_format
         self._if_deleted = if_deleted
         self._topic_id: str | None = None
+        # At the last check, the number of offsets in the state topic that were not this run's status records.
+        self._checked_offsets: int | None = None
 
-    def check_topic(self) -> None:
-        """Stop if the topic with the state was deleted."""
+    def check_topic(self) -> int:
+        """Return the state topic's committed end offset. Stop if the topic was deleted."""
         job = self._runner.job
         # A broker that has just started may not know the topic yet.
         for delay in (0, RETRY):
             time.sleep(delay)
             with suppress(errors.UnknownTopicOrPartitionError):
-                if topic_id(self._runner.client.topic(job.state_topic).scan(columns=["offset"])) == self._topic_id:
-                    return
+                scan = self._runner.client.topic(job.state_topic).scan(columns=["offset"])
+                if topic_id(scan) == self._topic_id:
+                    return scan.ranges[0][1]
                 break
         raise job.error(f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._if_deleted}")
 
     def check(self) -> None:
         """Stop if the state has another owner since the last attempt, because a new producer would fence that one."""
         runner = self._runner
-        if runner.has_loaded_state:
-            self.check_topic()
+        if not runner.has_loaded_state:
+            return
+        offsets = self.check_topic() - runner.publisher.records_written
+        # An idle job need not reread its checkpoint while only its own heartbeats are appended.
+        if offsets != self._checked_offsets or runner.state == "retrying":
             runner.check_owner(_owner_of(self._format.last(runner.job, runner.client)))
+            self._checked_offsets = offsets
 
     def load(self, log: StateLog[StateT]) -> StateT | None:
         """Return the state that an attempt continues. The attempt must save the run's id in its first commit."""

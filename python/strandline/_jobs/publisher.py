@@ -48,6 +48,7 @@ class Publisher:
         self._has_checked_topic = False
         self._has_warned = False
         self._last_contact = monotonic()
+        self.records_written = 0
         # The first and the latest response from an existing state topic.
         self.first: Published | None = None
         self.latest: Published | None = None
@@ -132,6 +133,7 @@ class Publisher:
         self._takes_over = False
         self.first = self.first or published
         self.latest = published
+        self.records_written += published.outcome == "written"
         if published.outcome == "foreign":
             self._warn_of_foreign_topic()
 
