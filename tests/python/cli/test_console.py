@@ -172,6 +172,27 @@ def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> N
 
 
 @pytest.mark.peer
+def test_a_failed_job_is_shown_with_its_query_and_error_as_text(browser: webdriver.Chrome) -> None:
+    with sl.Cluster() as cluster, cluster.console() as console:
+        cluster.producer().send("orders", {"amount": MARKUP}).result()
+        cluster.create_topic("door-state")
+        cluster.pipeline("copy", "SELECT amount FROM orders", inputs="orders", output="copies").run(until="latest")
+        with pytest.raises(sl.JobError):
+            cluster.view("total", f"-- {MARKUP}\nSELECT sum(amount::INTEGER) AS n FROM copies").run(until="latest")
+        page = Page(browser, console.url)
+        page.open()
+        page.see("door-state", "1 job failed or lost: total")
+        assert [row[0] for row in page.rows("Topics")] == ["copies", "door-state", "orders", "total"]
+        page.click("Jobs")
+        page.see("view, failed", "pipeline, stopped")
+        assert [row[:3] for row in page.rows("Jobs")] == [["total", "view", "failed"], ["copy", "pipeline", "stopped"]]
+        assert len(browser.find_elements(By.CSS_SELECTOR, ".dataflow path")) == 4
+        page.click("total")
+        page.see(f"-- {MARKUP}", f"'{MARKUP}'")
+        assert not browser.find_elements(By.CSS_SELECTOR, "main img, main script")
+
+
+@pytest.mark.peer
 def test_a_topic_shows_its_remote_part_and_its_table(browser: webdriver.Chrome, tmp_path: Path) -> None:
     with sl.Cluster(**settings(tmp_path)) as cluster, cluster.console() as console:
         cluster.create_topic("tiered", config={**TIERED, "iceberg.mode": "key_value"})

@@ -120,9 +120,12 @@ def test_the_jobs_of_a_released_version_continue(version: str, moves: bool, tmp_
         if moves:
             copy.mirror(source).promote()
         cluster = copy if moves else source
+        listed = [(job["name"], job["state"], job["lag"]) for job in cluster.jobs()]
+        assert listed == [("running", "stopped", 50), ("visits", "stopped", 50)]
         queries = {"running": running, "totals": running}
         cluster.pipeline("running", queries, inputs={**inputs, "totals": totals}).run(until="latest")
         cluster.pipeline("visits", visits, inputs=inputs, window=sessions, output="visits", idle=None).run(until="end")
+        assert cluster.topic("orders").scan(sl.committed("running")).count() == 0
         expected = EXPECTED[version]["jobs"]
         assert texts(cluster, "running", ["n", "total"]) == sorted(expected["running"])
         assert texts(cluster, "visits", ["user", "window_start", "orders"]) == sorted(expected["visits"])
