@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. Name this file in `rule_files`, and call the job that scrapes the nodes `strandline`.
-# Call the job that scrapes mirrors `strandline-mirror`.
+# Prometheus alert rules. Add this file to `rule_files`, and name the scrape jobs `strandline` (brokers),
+# `strandline-jobs` (`strandline run --metrics`) and `strandline-mirror` (mirrors).
 groups:
   - name: strandline
     rules:
@@ -65,7 +65,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a compacted log is damaged and grows"
+          summary: "a compacted log is corrupt and keeps growing"
       - alert: UncleanElection
         expr: rate(kafka_controller_controllerstats_uncleanleaderelections_total[5m]) > 0
         for: 0m
@@ -86,14 +86,51 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the object store is unreachable, or its keys have expired: the disks fill up"
+          summary: "the object store is unreachable, or its credentials expired, so disks are filling up"
       - alert: TableIsBehind
         expr: strandline_iceberg_table_lag_seconds > 600
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "an Iceberg table gets no records: the log of the broker says why"
+          summary: "an Iceberg table has stalled: check the broker log"
+  - name: strandline-jobs
+    rules:
+      - alert: JobServiceIsDown
+        expr: up{job="strandline-jobs"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the job service at {{ $labels.instance }} is down"
+      - alert: JobIsFailing
+        expr: max without (state) (strandline_job_state{state=~"failed|retrying|lost"}) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "job {{ $labels.name }} is failing: strandline jobs describe shows the error"
+      - alert: JobIsMissing
+        expr: max by (name) (max_over_time(strandline_job_state{state="running"}[1d])) == 1 unless max by (name) (strandline_job_state{state!="stopped"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "job {{ $labels.name }} ran within the last day, but no service runs it"
+      - alert: ReplicationSlotIsGrowing
+        expr: strandline_pipeline_wal_bytes > 1e9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the slot of capture {{ $labels.pipeline }} retains over 1 GB of WAL"
+      - alert: RowsAreRejected
+        expr: increase(strandline_pipeline_rows_rejected_total[15m]) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "job {{ $labels.pipeline }} is rejecting rows"
   - name: strandline-mirror
     rules:
       - alert: MirrorIsDown
@@ -102,7 +139,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the mirror at {{ $labels.instance }} does not run"
+          summary: "the mirror at {{ $labels.instance }} is down"
       - alert: MirrorIsBehind
         expr: time() - strandline_mirror_last_round_timestamp_seconds > 60
         for: 5m

@@ -614,8 +614,57 @@ class _Connected:
         what    topic    partition  offset  name  here     there
         record  flights  0          0             EWR-IAH
         """
-    def jobs(self) -> Jobs: ...
-    def delete_job(self, name: str, *, outputs: bool = False, url: str | None = None) -> None: ...
+    def jobs(self) -> Jobs:
+        """List the cluster's pipelines, views, exports, captures and sinks, wherever they run.
+
+        Returns
+        -------
+        Jobs
+            A table with one row per job: `name`, `kind`, `state`, `inputs`, `outputs`, `lag`, `last_success`,
+            `error` and `host`.
+
+        Raises
+        ------
+        KafkaError
+            If the cluster cannot be reached.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", {"amount": 5}).result()
+        ...     _ = cluster.view("total", "SELECT sum(amount) FROM orders").run(until="latest")
+        ...     [(job["name"], job["state"], job["lag"]) for job in cluster.jobs()]
+        [('total', 'stopped', 0)]
+        """
+    def delete_job(self, name: str, *, outputs: bool = False, url: str | None = None) -> None:
+        """Delete a job's checkpoint, internal topics and consumer group, which frees its name.
+
+        Parameters
+        ----------
+        name : str
+            The name of a job that is stopped, failed or lost.
+        outputs : bool, default False
+            Also delete its output topics and rejected rows. Files and database tables are never deleted.
+        url : str, optional
+            The PostgreSQL URL. Required to drop a capture's replication slot and publication, or to delete a
+            sink's bookkeeping rows.
+
+        Raises
+        ------
+        JobError
+            If the job does not exist, is running, requires `url`, or shares an output that would be deleted.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", {"amount": 5}).result()
+        ...     _ = cluster.view("total", "SELECT sum(amount) FROM orders").run(until="latest")
+        ...     cluster.delete_job("total", outputs=True)
+        ...     cluster.topics()
+        ['orders']
+        """
     def pipeline(
         self,
         name: str,
@@ -637,21 +686,66 @@ class _Connected:
         batch_rows: int = 250_000,
         memory: Size = 2147483648,
     ) -> Pipeline:
-        """Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
+        """Define a stream processing pipeline: SQL or DataFrame code that processes topics exactly once.
 
         Parameters
         ----------
         name : str
-            A pipeline continues where the last one of this name has stopped.
-        query : str or callable
-            SQL for DuckDB, or a function with a frame of polars, pandas or pyarrow for each input.
-        **options
-            `inputs`, `output`, `key`, `window`, `lateness` and the other keywords of `Pipeline`.
+            The job name, also used as its transactional id and consumer group. A run resumes from the
+            checkpoint in the topic `NAME-state`.
+        query : str, dict of str to str, or callable
+            DuckDB SQL, a dict with one statement per output topic or state, or a function. The function has
+            one parameter per input, whose annotation selects polars, pandas or pyarrow, and returns a
+            DataFrame or a dict of DataFrames by topic. A parameter or table named `windows` receives
+            `window_start` and `window_end` for every window in the call, including empty ones.
+        inputs : str, list, or dict of str to rows, table, state or DataFrame
+            The query's inputs. A topic name or `Topic` is shorthand for `rows`. Outside a dict, an input is
+            named after its topic. A DataFrame is passed in full to every call.
+        output : str or Topic, optional
+            The output topic, which is created if necessary.
+        key : str, list of str, or dict, optional
+            The columns that form the record key. Use a dict to set them per topic.
+        keep_key : bool, default True
+            Whether the key columns also appear in the value.
+        tombstones : str or dict of str to str, optional
+            A boolean column; a row with `True` deletes its key. Use a dict to set it per result.
+        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+            The output encoding. Without `output_schema`, the default is "json".
+        output_schema : Schema or dict of str to Schema, optional
+            The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
+        window : float, str, timedelta or sessions, optional
+            The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, each call receives
+            the new rows.
+        every : float, str or timedelta, optional
+            The interval between hopping windows. The query receives a row once per window that contains it.
+        zone : str or ZoneInfo, optional
+            The time zone for windows of days, weeks (from Monday) or months, such as "Europe/Berlin".
+        lateness : float, str or timedelta, default "0s"
+            How far out of order the rows within a partition may be.
+        idle : float, str, timedelta or None, default "30s"
+            How long a partition without new records keeps windows open.
+        start : position, default "earliest"
+            Where to start without a checkpoint. Earlier records are skipped, even if they arrive later. When
+            windows use record timestamps, a start time includes its whole window.
+        batch_rows : int, default 250000
+            The maximum number of offsets per micro-batch.
+        memory : int or str, default "2GiB"
+            The memory limit for rows in open windows.
 
         Returns
         -------
         Pipeline
-            It has `preview`, `run`, `start` and `reset`.
+            The job definition. Nothing runs until you call `run` or `start`.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send_table("orders", [{"amount": 5}, {"amount": 700}])
+        ...     query = "SELECT amount FROM orders WHERE amount > 100"
+        ...     large = cluster.pipeline("large", query, inputs="orders", output="large")
+        ...     large.run(until="latest").written
+        1
         """
     def view(
         self,
@@ -755,21 +849,34 @@ class _Connected:
             It has `run`, `start`, `status` and `reset`.
         """
     def capture(self, name: str, url: str, *, tables: CapturedTables, publication: str | None = None) -> Capture:
-        """Create a capture: the changes of PostgreSQL tables, written to topics exactly once. It sends no request yet.
+        """Define a change data capture (CDC) job that streams PostgreSQL tables to topics exactly once.
 
         Parameters
         ----------
         name : str
-            A capture continues where the last one of this name has stopped. Its topics are `NAME.SCHEMA.TABLE`.
+            The job name (`a-z`, `0-9` and `_`), also used for its replication slot, publication and
+            transactional id. The output topics are `NAME.SCHEMA.TABLE`.
         url : str
-            The database, as libpq takes it: "postgresql://app@db/shop".
-        **options
-            `tables` and the other keywords of `Capture`.
+            A libpq connection string, such as "postgresql://app@db/shop". The role needs REPLICATION,
+            ownership of the tables, and CREATE on the database.
+        tables : list of str, or dict of str to list of str
+            The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
+            Use a dict to select columns.
+        publication : str, optional
+            An existing publication with all changes to the tables. The capture never alters or drops it, and
+            the role then needs only REPLICATION and SELECT. By default, the capture creates its own.
 
         Returns
         -------
         Capture
-            It has `run`, `start` and `reset`.
+            The job definition. Nothing runs until you call `run` or `start`.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     cluster.capture("shop", "postgresql://app@db.example/shop", tables=["orders"])
+        <Capture 'shop': orders>
         """
     def sink(self, name: str, topic: TopicName, url: str, **options: Unpack[SinkOptions]) -> Sink:
         """Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
@@ -800,21 +907,37 @@ class _Connected:
         schemas: bool = True,
         acls: bool = False,
     ) -> Mirror:
-        """Create a mirror: a live copy of another cluster's topics in this one, with the same offsets.
-
-        It sends no request yet.
+        """Define a mirror: a live copy of another cluster's topics that preserves offsets.
 
         Parameters
         ----------
         source : Client, Cluster or str
-            Any Kafka cluster, or its address. It is only read.
-        **options
-            `topics`, `start`, `config`, `groups`, `schemas` and `acls`: see `Mirror`.
+            The cluster to copy (Kafka 2.3 or later), or its address. It is never modified.
+        topics : str, Topic or list of those, optional
+            The topics to copy. The default is all non-internal topics, including those created later.
+        start : {"earliest", "latest"}, time or duration, default "earliest"
+            Where to start the topics that a run creates at startup. A duration such as "1h" counts back.
+        config : dict, optional
+            Topic configs that override those copied from the source.
+        groups : bool, default True
+            Whether to copy consumer group offsets.
+        schemas : bool, default True
+            Whether to copy the `_schemas` topic, which preserves schema ids.
+        acls : bool, default False
+            Whether to copy all ACLs and quotas.
 
         Returns
         -------
         Mirror
-            It has `run`, `start`, `status`, `promote` and `failover`.
+            The job definition. Nothing runs until you call `run` or `start`.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as old, sl.Cluster() as new:
+        ...     _ = old.create_topic("orders")
+        ...     new.mirror(old).run(until="latest").topics
+        {'orders': 'mirroring'}
         """
     def group(self, group_id: str) -> Group:
         """Return a handle to a consumer group or share group, without checking that it exists.
@@ -6963,7 +7086,8 @@ class NativeMirror:
         """Create the topics, and copy in the background."""
     def progress(self) -> tuple[_MirrorCounts, bool]:
         """Return the counts of the run, and whether they are its last ones."""
-    def last_round(self) -> int: ...
+    def last_round(self) -> int:
+        """Return when the run last completed a round, in milliseconds since the epoch; 0 if it has not."""
     def end(self) -> None:
         """End the run, and raise its error."""
     def status(self) -> tuple[_MirrorCounts, _MirrorDetails]:
