@@ -28,7 +28,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
                 Code::LoginFailed,
                 "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
             ),
-            _ => (Code::NoMetadata, "look into its log"),
+            _ => (Code::NoMetadata, "check its log"),
         };
         report.problem(code, format!("{} does not describe the cluster ({error}): {advice}.", reached.address()));
         return false;
@@ -79,7 +79,7 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
     // from its host.
     // If the address of another broker works, the configuration is the less likely cause.
     let first = match failed.len() < facts.brokers.len() {
-        true => "check for a broker that is down or hangs, and for a cut link; otherwise ",
+        true => "check for a broker that is down or hung, and for a network partition; otherwise ",
         false => "",
     };
     match unreachable[..] {

@@ -196,7 +196,7 @@ fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, repo
         report.problem(
             Code::OffsetBeforeStart,
             format!(
-                "Records were deleted before group {id} has read them ({}): auto.offset.reset decides where it continues, \
+                "Records were deleted before group {id} read them ({}): auto.offset.reset decides where it continues, \
                  or set the offsets with {}.",
                 some(each),
                 reset(&before)

@@ -63,7 +63,7 @@ fn describe(observed: &Observed, report: &mut Report) {
         report.problem(
             Code::NoController,
             format!(
-                "Only {} of {} of the metadata quorum replicate its log, which is no majority: start the controllers that \
+                "Only {} of {} of the metadata quorum replicate its log, which is not a majority: start the controllers that \
                  are silent ({}).",
                 quorum.voters.len() - silent.len(),
                 counted(quorum.voters.len(), "voter"),
@@ -84,8 +84,8 @@ fn clock(theirs: Timestamp, observed: &Observed, report: &mut Report) {
         report.warning(
             Code::ClockDiffers,
             format!(
-                "The clock of controller {leader} is {} {way} the clock of this host, which misleads lookups by time, \
-                 retention and token logins: synchronize both by NTP.",
+                "The clock of controller {leader} is {} {way} the clock of this host, which affects timestamp lookups, \
+                 retention and token logins: synchronize both with NTP.",
                 span(difference)
             ),
         );

@@ -7,7 +7,7 @@ use super::report::{Code, Report, some};
 pub(super) fn judge(facts: &Facts, report: &mut Report) {
     let Some(reader) = &facts.reader else { return };
     if !reader.paused.is_empty() {
-        let text = format!("This consumer has paused {}: resume it to read on.", some(&reader.paused));
+        let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
         report.warning(Code::Paused, text);
     }
     let skipped = reader.began_at_end.iter().filter(|partition| {

@@ -17,7 +17,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
                 rights(facts, topic, report);
                 if let Some((source, _)) = topic.mirror.as_ref().filter(|(_, state)| state == mirror::MIRRORING) {
                     let text = format!(
-                        "Topic {} is a read-only mirror of cluster {source}: see its lag (`strandline mirror status`), \
+                        "Topic {} is a read-only mirror of cluster {source}: check its lag (`strandline mirror status`), \
                          and promote it before you write here.",
                         topic.name
                     );
@@ -49,10 +49,8 @@ fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut Report) {
         (ErrorCode::INVALID_TOPIC_EXCEPTION, _) => {
             report.problem(Code::TopicMissing, format!("{name:?} is not a valid name of a topic: correct it."));
         }
-        _ => report.problem(
-            Code::NoMetadata,
-            format!("The brokers do not describe topic {name} ({code}): look into their logs."),
-        ),
+        _ => report
+            .problem(Code::NoMetadata, format!("The brokers do not describe topic {name} ({code}): check their logs.")),
     }
 }
 
@@ -135,7 +133,7 @@ fn replicas(facts: &Facts, report: &mut Report) {
     };
     if !under_min.is_empty() {
         let text = format!(
-            "{} below min.insync.replicas refuse writes with acks=all: check {}.",
+            "{} below min.insync.replicas reject writes with acks=all: check {}.",
             names(&under_min),
             out_of_sync(&under_min)
         );
