@@ -1,26 +1,20 @@
-"""Rows by key in memory, whose changes a step commits to a compacted topic. It has no I/O.
-
-A lookup and a change cost the same for any number of keys: a dict has the position of each key's row in a list of
-tables, to which changes are appended. The tables are rewritten once most of their rows are outdated.
-"""
+"""Keyed state in memory, whose changes each micro-batch commits to a compacted topic. It has no I/O."""
 
 from __future__ import annotations
 
-from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import FALSE, TRUE, empty_table, integer, integers, text
-from strandline.pipeline._lanes import KEY, NEVER, TIME, TOMBSTONE, count_before
+from strandline._base.arrow import FALSE, TRUE, integer, text
+from strandline.pipeline._lanes import KEY, NEVER, TIME, TOMBSTONE
 from strandline.scan._last_rows import last_of_each_key
+from strandline.scan._row_store import KeyedTable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-# Tables of so many rows are not joined, because a column of text holds 2 GiB at most.
-_FULL = 1 << 18
 _COMMA = text(",").cast(pa.large_binary())
 _NULL = text("\\N").cast(pa.large_binary())
 
@@ -51,63 +45,42 @@ class KeyedRows:
         self.schema = pa.schema([*fields, (KEY, pa.large_binary()), (TIME, pa.int64())])
         # The rows that were put since the last commit, with the column `TOMBSTONE`.
         self.changes: list[pa.Table] = []
-        self._positions: dict[bytes, int] = {}
-        self._tables: list[pa.Table] = []
+        self._table = KeyedTable(self.schema)
         self._swept_at = NEVER
 
     def __len__(self) -> int:
         """Return the number of keys."""
-        return len(self._positions)
+        return len(self._table.index)
 
     def get(self, keys: Any = None) -> pa.Table:
-        """Return the rows of these distinct keys, or of all, in the order in which they were put."""
-        if keys is None:
-            return self._at(self._positions.values())
-        return self._at(map(self._positions.get, keys.to_pylist(), repeat(-1)))
+        """Return the rows of these keys, or all rows, in the order in which they were put."""
+        table = self._table
+        return table.store.take(table.live_rows() if keys is None else table.index.key_rows(keys))
+
+    def has_others(self, keys: Any, known_keys: Any) -> bool:
+        """Return whether one of `keys` has a row and is not among `known_keys`."""
+        rows = self._table.index.key_rows(keys)
+        if not len(rows):
+            return False
+        known_rows = self._table.index.key_rows(known_keys)
+        return not rows.equals(known_rows) and pc.is_in(rows, known_rows).false_count > 0
 
     def some(self, most: int) -> pa.Table:
-        """Return the rows of up to so many keys."""
-        return self._at(islice(self._positions.values(), most))
-
-    def _at(self, found: Iterable[int]) -> pa.Table:
-        """Return the rows at these positions, in ascending order. A negative position has no row."""
-        positions = integers(list(found)).sort()
-        parts = []
-        first = 0
-        start = count_before(positions, 0)
-        for table in self._tables:
-            end = count_before(positions, first + table.num_rows)
-            if start < end:
-                parts.append(table.take(pc.subtract(positions[start:end], integer(first))))
-            first += table.num_rows
-            start = end
-        return pa.concat_tables(parts) if parts else empty_table(self.schema)
+        """Return at most `most` rows."""
+        return self._table.store.take(self._table.live_rows()[:most])
 
     def put(self, rows: pa.Table) -> None:
         """Replace the rows of keys, or delete those with `TOMBSTONE`, and note the change."""
         if TOMBSTONE not in rows.column_names:
             rows = rows.append_column(TOMBSTONE, pa.repeat(FALSE, rows.num_rows))
         if rows.num_rows:
-            self.changes.append(self.restore(rows))
+            rows = last_of_each_key(rows, rows[KEY])
+            self.restore(rows)
+            self.changes.append(rows)
 
-    def restore(self, rows: pa.Table) -> pa.Table:
-        """Apply changes in their order, and return the last one of each key."""
-        rows = last_of_each_key(rows, rows[KEY])
-        for key in rows[KEY].filter(rows[TOMBSTONE]).to_pylist():
-            self._positions.pop(key, None)
-        self._append(rows.filter(pc.invert(rows[TOMBSTONE])).select(self.schema.names).cast(self.schema))
-        if sum(map(len, self._tables)) > 3 * len(self) + 4096:
-            current, self._tables = self.get(), []
-            for first in range(0, current.num_rows, _FULL):
-                self._append(current[first : first + _FULL])
-        return rows
-
-    def _append(self, rows: pa.Table) -> None:
-        tables, first = self._tables, sum(map(len, self._tables))
-        self._positions.update(zip(rows[KEY].to_pylist(), range(first, first + rows.num_rows), strict=True))
-        tables.append(rows.combine_chunks())
-        while len(tables) > 1 and len(tables[-2]) < min(_FULL, 2 * len(tables[-1]) + 1024):
-            tables[-2:] = [pa.concat_tables(tables[-2:]).combine_chunks()]
+    def restore(self, rows: pa.Table) -> None:
+        """Apply changes in order, without recording them."""
+        self._table.upsert(rows.select(self.schema.names).cast(self.schema), rows[KEY], rows[TOMBSTONE])
 
     def is_expired(self, rows: pa.Table, times: Any) -> Any:
         """Return for each row whether its `ttl` has passed at a time."""

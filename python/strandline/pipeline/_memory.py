@@ -115,7 +115,8 @@ class Memory:
         """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
         seen = self._seen(name, call, is_keyed)
-        spans = pa.table({KEY: pc.unique(seen[KEY])})
+        # Only the moments need distinct keys.
+        spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
         if state.ttl is not None:
             for side, order in (("first", "ascending"), ("last", "descending")):
@@ -155,8 +156,8 @@ class Memory:
         return pa.table(columns | own)
 
     def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
-        is_unseen = pc.invert(pc.or_(pc.is_in(changes[KEY], spans[KEY].combine_chunks()), changes[TOMBSTONE]))
-        if self.rows[name].get(pc.unique(changes[KEY].filter(is_unseen))).num_rows:
+        replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
+        if self.rows[name].has_others(replaced, spans[KEY]):
             sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not get"
             advice = "a call gets only the keys of its rows, so give a key that the query computes another name"
             warnings.warn(f"{sentence}: {advice}", stacklevel=1)

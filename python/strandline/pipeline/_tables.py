@@ -1,13 +1,13 @@
-"""Keeps the last row of each key for an input that is a table."""
+"""Keeps the last row of each key for a `table` input."""
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from strandline.pipeline._fields import concat
-from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._lanes import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
-from strandline.scan._last_rows import LastRows, Names
+from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -15,44 +15,68 @@ if TYPE_CHECKING:
     from strandline._jobs.topics import Ranges
     from strandline.pipeline._inputs import Reader
 
-_NAMES = Names(KEY, PARTITION, STAMP, TOMBSTONE)
-
 
 class KeptTable:
     """The last row of each key of a topic, by the rule of `Topic.latest`.
 
-    It changes only by reading the topic, also if that is the pipeline's own output. So it equals the table that a
-    restart loads.
+    The table changes only by reading the topic, even if that is the pipeline's own output, so it always equals the
+    table that a restart would load.
     """
 
     def __init__(self, reader: Reader) -> None:
-        """Create it without rows."""
+        """Create an empty table."""
         self.reader = reader
         self.next: dict[int, int] = {}
-        self._last = LastRows(_NAMES, concat)
+        self._clear()
+
+    def _clear(self) -> None:
+        self._index = RowIndex()
+        # The records applied to the index, including tombstones and superseded records.
+        self._records: pa.Table | None = None
+        self._current: pa.Table | None = None
 
     def read(self, ends: Ranges) -> None:
-        """Read up to the ends of these offsets."""
+        """Read up to the ends of these offset ranges."""
         while unread := {
             partition: (start, min(end, start + self.reader.spec.batch_rows * 4))
             for partition, (first, end) in ends.items()
             if (start := max(first, self.next.get(partition, 0))) < end
         }:
             table = self.reader.read(unread)
-            if self._last.records is not None and self._key_type(self._last.records) != self._key_type(table):
-                # The keys of the records have stood in for a field that has got its first value.
-                self.next, self._last = {}, LastRows(_NAMES, concat)
+            if self._records is not None and self._key_type(self._records) != self._key_type(table):
+                # The key field has its first value. Until now the record keys stood in for it.
+                self.next = {}
+                self._clear()
                 continue
-            for partition, rows in by_partition(table):
-                self._last.add(partition, rows.filter(rows[ERROR].is_null()))
+            if table.num_rows:
+                self._add(table.filter(table[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
+
+    def _add(self, rows: pa.Table) -> None:
+        self._apply(rows)
+        records = rows if self._records is None else concat([self._records, rows])
+        if records.num_rows > 1.5 * self._index.head_count():
+            records = records.filter(self._index.head_mask())
+            self._index = RowIndex()
+            self._apply(records)
+        if records[KEY].num_chunks > 8 + math.isqrt(records.num_rows) // 16:
+            records = records.combine_chunks()
+        self._records = records
+        self._current = None
+
+    def _apply(self, rows: pa.Table) -> None:
+        self._index.apply(rows[KEY], partitions=rows[PARTITION], timestamps=rows[STAMP], tombstones=rows[TOMBSTONE])
 
     def _key_type(self, rows: pa.Table) -> pa.DataType | None:
         key = self.reader.spec.tables[self.reader.name].key
         return rows[key].type if key in rows.column_names else None
 
     def update(self, ends: Ranges) -> pa.Table:
-        """Read up to the ends of these offsets, and return the table."""
+        """Read up to the ends of these offset ranges, and return the table."""
         self.read(ends)
-        rows = self._last.rows()
-        return self.reader.empty() if rows is None else rows
+        if self._records is None:
+            return self.reader.empty()
+        if self._current is None:
+            is_current = self._index.current_mask()
+            self._current = self._records.filter(is_current) if is_current.false_count else self._records
+        return self._current

@@ -139,7 +139,7 @@ def test_rows_by_key_are_those_of_a_dict_and_need_bounded_memory() -> None:
         asked = [b"%d" % it for it in chance.sample(range(900), 50)]
         assert rows.get(pa.array(asked))["n"].to_pylist() == sorted(model[it] for it in asked if it in model)
     assert rows.get()["n"].to_pylist() == sorted(model.values())
-    assert sum(map(len, rows._tables)) < 7000
+    assert len(rows._table.store) < 7000
 
 
 def test_mistakes_with_a_state_are_named() -> None:

@@ -1,0 +1,126 @@
+"""Storage for the rows that a `RowIndex` numbers."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import TRUE, empty_table, integer
+from strandline.scan._arrays import row_numbers
+from strandline.scan._index import RowIndex
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from strandline.scan._index import Column
+
+# A chunk of this size is sealed: it is never merged with another.
+_CHUNK_BYTES = 8 << 20
+# Chunks with fewer rows are always merged, because copying them is cheaper than visiting one more chunk.
+_SMALL_ROWS = 1024
+
+
+class RowStore:
+    """An append-only sequence of rows with random access.
+
+    Arrow's `take` concatenates a chunked table first, so the rows are stored in contiguous chunks that are read
+    separately. Chunks of similar size are merged, which copies each row a logarithmic number of times.
+    """
+
+    def __init__(self, schema: pa.Schema, seal: Callable[[pa.Table, int], pa.Table] | None = None) -> None:
+        """Create an empty store. `seal` receives each full chunk and its position, and may move the chunk to disk."""
+        self.schema = schema
+        self._seal = seal
+        self._sealed: list[pa.Table] = []
+        self._open: list[pa.Table] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        """Return the number of stored rows, including removed ones."""
+        return self._count
+
+    def append(self, rows: pa.Table) -> None:
+        """Append rows that have the store's schema."""
+        if not rows.num_rows:
+            return
+        self._count += rows.num_rows
+        is_full = sum(chunk.get_total_buffer_size() for chunk in (*self._open, rows)) >= _CHUNK_BYTES
+        while self._open and (is_full or self._open[-1].num_rows < 2 * rows.num_rows + _SMALL_ROWS):
+            rows = pa.concat_tables([self._open.pop(), rows])
+        chunk = rows.combine_chunks()
+        if is_full:
+            self._sealed.append(chunk if self._seal is None else self._seal(chunk, len(self._sealed)))
+        else:
+            self._open.append(chunk)
+
+    def _chunks(self) -> Iterator[tuple[int, pa.Table]]:
+        first = 0
+        for chunk in (*self._sealed, *self._open):
+            yield first, chunk
+            first += chunk.num_rows
+
+    def take(self, rows: pa.Array) -> pa.Table:
+        """Return the rows with these int64 numbers, which must be in ascending order."""
+        if not len(rows):
+            return empty_table(self.schema)
+        numbers = memoryview(rows.buffers()[1].slice(8 * rows.offset, 8 * len(rows))).cast("q")
+        parts = []
+        start = 0
+        for first, chunk in self._chunks():
+            end = bisect_left(numbers, first + chunk.num_rows, start)
+            if start < end:
+                parts.append(chunk.take(pc.subtract(rows[start:end], integer(first))))
+            start = end
+        return pa.concat_tables(parts)
+
+    def live_chunks(self, index: RowIndex, start: int = 0) -> Iterator[tuple[pa.Array, pa.Table]]:
+        """Yield the live rows from row `start` on, in order and with their numbers."""
+        for first, chunk in self._chunks():
+            skipped = max(0, start - first)
+            if skipped < chunk.num_rows:
+                is_live = index.live_mask(first + skipped, first + chunk.num_rows)
+                numbers = row_range(first + skipped, len(is_live)).filter(is_live)
+                rows = chunk.slice(skipped)
+                yield numbers, rows.filter(is_live) if is_live.false_count else rows
+
+    def compacted(self, index: RowIndex) -> RowStore:
+        """Return a store with only the live rows. The caller must compact the index next."""
+        store = RowStore(self.schema, self._seal)
+        for _, rows in self.live_chunks(index):
+            store.append(rows)
+        return store
+
+
+class KeyedTable:
+    """An in-memory table that supports upserts, deletes and lookups by key."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        """Create an empty table."""
+        self.index = RowIndex()
+        self.store = RowStore(schema)
+
+    def upsert(self, rows: pa.Table, keys: Column, tombstones: Column | None = None) -> None:
+        """Apply rows in order. A tombstone deletes its key. Row numbers obtained earlier become invalid."""
+        if self.index.needs_compaction():
+            self.store = self.store.compacted(self.index)
+            self.index.compact(keep_tombstones=False)
+        self.index.apply(keys, tombstones=tombstones)
+        added = self.index.commit().offsets
+        self.store.append(rows if len(added) == rows.num_rows else rows.take(added))
+
+    def delete(self, keys: Column) -> None:
+        """Remove the rows with these keys."""
+        self.index.apply(keys, tombstones=pa.repeat(TRUE, len(keys)))
+        self.index.commit()
+
+    def live_rows(self) -> pa.Array:
+        """Return the numbers of all live rows."""
+        return pc.indices_nonzero(self.index.live_mask(0, len(self.store))).cast(pa.int64())
+
+
+def row_range(first: int, count: int) -> pa.Array:
+    """Return `count` consecutive numbers."""
+    return pc.add(row_numbers(count), integer(first))
