@@ -81,7 +81,7 @@ if TYPE_CHECKING:
     from strandline.mirror import Mirror, MirrorStatus
     from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
-    from strandline.view import View, ViewRun
+    from strandline.view import View, ViewRun, ViewStatus
 else:
     # The modules of jobs, with their names.
     _JOBS = {
@@ -91,7 +91,7 @@ else:
         "mirror": ("Mirror", "MirrorStatus"),
         "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
-        "view": ("View", "ViewRun"),
+        "view": ("View", "ViewRun", "ViewStatus"),
     }
 
     def __getattr__(name: str) -> object:
@@ -164,6 +164,7 @@ __all__ = [
     "Transaction",
     "View",
     "ViewRun",
+    "ViewStatus",
     "Worked",
     "__version__",
     "committed",

@@ -7,7 +7,7 @@ from typing import Any
 
 import strandline as sl
 from strandline.view._live_query import LiveQuery
-from strandline.view._runner import Steps
+from strandline.view._steps import Steps
 
 
 def put(cluster: sl.Cluster, topic: str, rows: Mapping[Any, Any], **options: Any) -> None:
@@ -29,6 +29,10 @@ class Stepped:
         self.steps = steps
         self._read = 0
 
+    @property
+    def status(self) -> sl.ViewStatus:
+        return self.steps._runner.status
+
     def step(self) -> list[tuple[Any, Any]]:
         """Take a step, and return the keys and values that it has written."""
         self.steps.take()
@@ -44,7 +48,7 @@ class Stepped:
         written = self.step()
         client = self.view._client
         query = self.view._spec.query
-        expected = client.sql(query.text, start=query.start, **query.options, **query.tables)
+        expected = client.sql(query.text, start=query.start, params=query.params, **query.options, **query.tables)
         found = client.sql(f'FROM views."{self.view.name}"')
         assert found.columns == expected.columns
         assert sorted(map(repr, found.fetchall())) == sorted(map(repr, expected.fetchall()))

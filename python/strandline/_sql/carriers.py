@@ -16,6 +16,15 @@ _AS_THEY_ARE = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_T
 _REFUSED = ("union", "variant")
 
 
+def carried(relation: Any) -> Any:
+    """Cast each column of a relation to its carrier."""
+    columns = list(zip(relation.columns, relation.types, strict=True))
+    if all(carrier_of(name, kind) == str(kind) for name, kind in columns):
+        return relation
+    casts = [f"CAST({quoted(name)} AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in columns]
+    return relation.project(", ".join(casts))
+
+
 def carrier_of(column: str, kind: Any) -> str:
     """Return the carrier of a type, as SQL. Intervals, UUIDs, enums and all other rare types are carried as text."""
     if kind.id in _AS_THEY_ARE:

@@ -19,10 +19,10 @@ MOVED_COLUMNS = (
     "and is in the value only with keep=True"
 )
 _WITHOUT_FIELDS = {
-    "binary": "is read as bytes: it is empty, has values of several formats, has one that its schema cannot decode, "
-    'or needs the address of its schema registry. Name its value_format, with errors="null" for the other values',
-    "text": "is read as text, because not all of its values are JSON objects: "
-    'value_format="json" with errors="null" reads the fields of those that are',
+    "binary": "is read as bytes: it is empty, mixes several formats, contains a value that its schema cannot decode, "
+    'or needs a schema registry URL. Set value_format, and pass errors="null" to read other values as nulls',
+    "text": "is read as text, because some of its values are not JSON objects: "
+    'pass value_format="json" and errors="null" to read those values as nulls',
 }
 _COMPARING = ("=", "==", "!=", "<>", "<", "<=", ">", ">=")
 _SELECTING = ("select", "from", "with")
@@ -124,7 +124,7 @@ def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
 def compared_as_text(column: str, topic: str) -> str:
     """Return the warning about a column that `unparsed_dates` has found among the compared ones."""
     return (
-        f"{column} of topic {topic} has times as text, so the query compares their letters: "
+        f"{column} of topic {topic} stores times as text, so the query compares them as strings: "
         "read it with parse_dates=True, or cast it in the query"
     )
 
@@ -142,7 +142,7 @@ def for_binding(
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:
         for column in unparsed_dates(scan, names):
-            yield f"{column} of topic {scan.topic} has times as text: parse_dates=True makes it a date or a timestamp"
+            yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
     has_fields = any(content == "field" for scan in scans for _, content in scan.columns)
     if has_fields and _has_unknown_column(read, scans):
         yield MOVED_COLUMNS

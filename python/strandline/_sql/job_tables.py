@@ -36,6 +36,8 @@ class Found(NamedTuple):
 
     table: JobTable
     records: NativeScan
+    # The suffix of `records` that contains every current row.
+    live_records: NativeScan
 
 
 def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
@@ -59,7 +61,7 @@ def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dic
             if job not in states:
                 states[job] = _state_of(client, job)
             if (table := _table_of(job, states[job], rest)) is not None:
-                found[name] = Found(table, _records_of(client, name, table))
+                found[name] = locate(client, name, table)
                 break
     return found
 
@@ -83,6 +85,11 @@ def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | N
         if rest and str(state.get("format")).startswith("capture-") and not state.get("tables"):
             return f"table {'.'.join(name)} does not exist: capture {job!r} has no tables until it runs (again)"
     return None
+
+
+def is_view(client: Readable, job: str) -> bool:
+    """Return whether a job whose state topic exists is a view."""
+    return str(_state_of(client, job).get("format")).startswith("view-")
 
 
 def _state_of(client: Readable, job: str) -> dict[str, Any]:
@@ -109,7 +116,7 @@ def _table_of(job: str, state: dict[str, Any], rest: Name) -> JobTable | None:
     return None
 
 
-def _records_of(client: Readable, name: Name, table: JobTable) -> NativeScan:
+def locate(client: Readable, name: Name, table: JobTable) -> Found:
     """Return the records before the ends of a table, once all of them are visible."""
     topic = client.topic(table.topic)
     # A commit reaches the topics one after another, so the markers may still be missing.
@@ -119,9 +126,12 @@ def _records_of(client: Readable, name: Name, table: JobTable) -> NativeScan:
         ends = _ends_in(client, scan, name, table)
         if all(scan.ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
             records: NativeScan = scan._native.within([(at, 0, ends.get(at, 0)) for at in scan.ranges])
-            return records
+            # If a failover has rewound the ends, rows before the saved starts are current again.
+            starts = table.starts if ends == table.ends else {}
+            live_records = records.within([(at, starts.get(at, 0), ends.get(at, 0)) for at in scan.ranges])
+            return Found(table, records, live_records)
         if monotonic() >= deadline:
-            raise NotReady(f"table {'.'.join(name)} is not complete, because topic {table.topic} lacks its last step")
+            raise NotReady(f"table {'.'.join(name)} is incomplete: topic {table.topic} lacks the last commit")
         time.sleep(_POLL / 4)
 
 
@@ -133,8 +143,8 @@ def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[i
         return dict(table.ends)
     lineage = lineage_of(client, scan)
     if not lineage.continues(table.saved_id):
-        problem = f"topic {table.topic} was deleted and created again"
-        raise NotReady(f"table {'.'.join(name)} has no rows until its job has run again, because {problem}")
+        problem = f"topic {table.topic} was recreated"
+        raise NotReady(f"table {'.'.join(name)} is unavailable until its job runs again, because {problem}")
     return {partition: lineage.rewound(table.saved_id, partition, end) for partition, end in table.ends.items()}
 
 
@@ -143,8 +153,9 @@ def relation(connection: Any, client: Readable, found: Found, wanted: Collection
     pa = needs("pyarrow", "sql")
     table = found.table
     topic = client.topic(table.topic)
-    columns = table.columns(wanted)
-    kept = latest.select(topic, found.records, None, is_whole=False)
+    columns = table.columns_for_query(wanted)
+    kept = latest.select(topic, found.live_records, None, is_whole=False)
     schema = pa.schema([table.schema.field(name) for name in columns])
     rows = pa.Table.from_batches(table.rows(topic, kept, columns), schema)
-    return connection.from_arrow(rows).project(table.select_list(columns))
+    typed = connection.from_arrow(rows).project(table.select_list(columns))
+    return typed.order(table.order_by()) if table.order else typed

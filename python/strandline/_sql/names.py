@@ -55,7 +55,7 @@ def resolve(
         elif found := _topic(name, known):
             if key in topics and topics[key][0].name != found[0]:
                 raise ValueError(
-                    f"DuckDB ignores case, so topics {topics[key][0].name} and {found[0]} are one table: pass one by "
+                    f"DuckDB ignores case, so topics {topics[key][0].name} and {found[0]} collide: pass one under "
                     f"another name, as in sql(query, other=client.topic({found[0]!r}))"
                 )
             topics[key] = client.topic(found[0]), found[1]
@@ -97,9 +97,14 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
         close = [by_case[it] for it in difflib.get_close_matches(wanted.lower(), by_case)]
         similar = [*dict.fromkeys(close + [topic for topic in own if wanted.lower() in topic.lower()])]
         listed = [it if it.isidentifier() else f'"{it}"' for it in (similar or own)[:10]]
-        advice = f"did you mean {' or '.join(listed)}?" if similar else f"the topics are {', '.join(listed) or 'none'}"
-        more = "" if similar or len(own) <= 10 else f" and {len(own) - 10:,} more"
-        raise UnknownTopicOrPartitionError(f"table {'.'.join(name)} is no topic: {advice}{more}") from None
+        if similar:
+            advice = f"did you mean {' or '.join(listed)}?"
+        elif own:
+            more = f" and {len(own) - 10:,} more" if len(own) > 10 else ""
+            advice = f"the topics are {', '.join(listed)}{more}"
+        else:
+            advice = "the cluster has no topics"
+        raise UnknownTopicOrPartitionError(f'topic "{wanted}" not found ({advice})') from None
 
 
 def own_name(name: Name) -> str:

@@ -11,8 +11,6 @@ Anything else narrows nothing. DuckDB still applies the whole query to the rows.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._sql import syntax
@@ -21,9 +19,8 @@ from strandline.scan import _bounds as bounds
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._sql.syntax import Node
     from strandline._strandline import NativeScan
-
-Node = dict[str, Any]
 
 _OPERATORS = {
     "COMPARE_EQUAL": "==",
@@ -54,10 +51,7 @@ class Narrowing:
         self._connection = connection
         self._trees = read.trees
         self._limit = limit
-        if isinstance(params, Mapping):
-            self._params = dict(params)
-        else:
-            self._params = {str(number): value for number, value in enumerate(params or (), 1)}
+        self._params = params
 
     def applied(self, name: syntax.Name, scan: NativeScan) -> NativeScan:
         """Return the scan of the table with this name in lower case, without records that the query cannot use."""
@@ -155,13 +149,10 @@ class Narrowing:
     def _integer(self, expression: Node, is_time: bool) -> int | None:
         """Return the value of an expression, for a time in whole milliseconds; `None` if it has no such value."""
         execute = self._connection.execute
-        statement = json.loads(execute("SELECT json_serialize_sql('SELECT 1')").fetchall()[0][0])
-        statement["statements"][0]["node"]["select_list"] = [expression]
-        names = {node["identifier"] for node in syntax.nodes(expression) if node.get("class") == "PARAMETER"}
-        params = {name: value for name, value in self._params.items() if name in names}
+        params = syntax.params_of(expression, self._params)
         shown = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
         try:
-            text = execute("SELECT json_deserialize_sql(?::JSON)", [json.dumps(statement)]).fetchall()[0][0]
+            text = syntax.select_sql(self._connection, select_list=[expression])
             value = execute(f"SELECT {shown} FROM ({text}) constants(constant)", params).fetchall()[0][0]
             return value // 1000 if is_time else int(value)
         except (self._duckdb.Error, TypeError, ValueError):

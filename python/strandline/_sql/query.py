@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base.optional import needs
-from strandline._sql import hints, job_tables, names, stale, syntax
+from strandline._sql import changelogs, hints, job_tables, names, stale, syntax
 from strandline._sql.narrowing import Narrowing
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
@@ -38,7 +38,7 @@ def sql(
     limit: int | None = None,
 ) -> Any:
     """Return the relation of a query. `keywords` has options and tables; the caller takes at most `limit` rows."""
-    options, given = _options_and_tables(keywords or {})
+    options, given = options_and_tables(keywords or {})
     params = options.pop("params", None)
     # The relations of an older DuckDB do not keep their connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
@@ -58,8 +58,9 @@ def sql(
     found = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
     if found.of_jobs and end is not None:
         name = ".".join(next(iter(found.of_jobs)))
-        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: read its topic under latest")
+        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
     stale.warn(client, found.of_jobs, known)
+    changelogs.warn(client, found, given, known)
     topics = found.topics
     tables = found.given | _scans(topics, start, end, options)
     for key, of_job in found.of_jobs.items():
@@ -82,7 +83,7 @@ def sql(
         raise
 
 
-def _options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split the keywords. A table may have the name of an option, so the kind of its value decides."""
     options, tables = {}, {}
     for name, value in keywords.items():

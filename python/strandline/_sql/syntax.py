@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
 
 # The parts of a table's name: `latest.orders` has two.
 Name = tuple[str, ...]
+# A node of a syntax tree, as `json_serialize_sql` returns it.
+Node = dict[str, Any]
 
 # The start of a token that is a name or a keyword. A comment may follow it.
 _WORD = re.compile(r'"((?:[^"]|"")*)"|[\w$]+')
@@ -116,6 +119,48 @@ def nodes(node: Any) -> Iterator[dict[str, Any]]:
 def table_name(node: dict[str, Any]) -> Name:
     """Return the name in a reference to a table."""
     return (*filter(None, (node.get("catalog_name"), node.get("schema_name"))), node["table_name"])
+
+
+def select_sql(connection: Any, **clauses: Any) -> str:
+    """Return the text of a SELECT with these fields of a syntax tree."""
+    tree = json.loads(connection.execute("SELECT json_serialize_sql('SELECT 1')").fetchall()[0][0])
+    tree["statements"][0]["node"].update(clauses)
+    return str(connection.execute("SELECT json_deserialize_sql(?::JSON)", [json.dumps(tree)]).fetchall()[0][0])
+
+
+def expression_sql(connection: Any, expression: Node) -> str:
+    """Return the text of an expression, without its alias."""
+    return select_sql(connection, select_list=[{**expression, "alias": ""}]).removeprefix("SELECT ")
+
+
+def type_sql(kind: Any) -> str:
+    """Return a DuckDB type as the target of a cast. The type of a bare NULL is not a valid target."""
+    return str(kind).replace('"NULL"', "INTEGER")
+
+
+def params_of(tree: Any, params: Any) -> dict[str, Any]:
+    """Return the parameters that part of a query uses, by name. Positional parameters are named by their numbers."""
+    named = params if isinstance(params, Mapping) else dict(enumerate(params or (), 1))
+    used = {node["identifier"].lower() for node in nodes(tree) if node.get("class") == "PARAMETER"}
+    return {str(name): value for name, value in named.items() if str(name).lower() in used}
+
+
+def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[tuple[str, Node]]:
+    """Yield each result column whose expression can be identified in the select list."""
+    items = statement.get("select_list", [])
+    explicit = []
+    for item in items:
+        if not any(node.get("class") in ("STAR", "POSITIONAL_REFERENCE") for node in nodes(item)):
+            explicit.append(item)
+    if len(explicit) == len(items) == len(result_columns):
+        yield from zip(result_columns, items, strict=True)
+        return
+    # An item expands to several columns, so positions are unreliable.
+    by_name = {column.lower(): column for column in result_columns}
+    for item in explicit:
+        name = (item["alias"] or item.get("column_names", [""])[-1]).lower()
+        if name in by_name:
+            yield by_name[name], item
 
 
 def columns(tree: dict[str, Any]) -> frozenset[str] | None:

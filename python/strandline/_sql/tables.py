@@ -18,6 +18,14 @@ class NotReady(JobError):
     """The last state of a job does not have a table in a form that can be read. The message says why."""
 
 
+class SortKey(NamedTuple):
+    """One term of an ORDER BY."""
+
+    column: str
+    descending: bool = False
+    nulls_first: bool = False
+
+
 class JobTable(NamedTuple):
     """A table as one state of its job describes it."""
 
@@ -34,11 +42,28 @@ class JobTable(NamedTuple):
     sql_types: Mapping[str, str] = {}
     # The columns that identify a row; `None` if the checkpoint does not list them.
     key: tuple[str, ...] | None = None
+    # The order in which `sql` returns the rows.
+    order: tuple[SortKey, ...] = ()
+    # For each listed partition, an offset before which every record is superseded or deleted as of `ends`.
+    starts: Mapping[int, int] = {}
 
     def columns(self, wanted: Collection[str] | None) -> list[str]:
         """Return its columns among these names in lower case, but at least one; `None` means all."""
         names: list[str] = self.schema.names
         return [name for name in names if wanted is None or name.lower() in wanted] or names[:1]
+
+    def columns_for_query(self, wanted: Collection[str] | None) -> list[str]:
+        """Return the `wanted` columns, and those that `order_by` needs."""
+        return self.columns(None if wanted is None else {*wanted, *(key.column.lower() for key in self.order)})
+
+    def order_by(self) -> str:
+        """Return the terms of the table's ORDER BY clause, or an empty string."""
+        terms = []
+        for column, descending, nulls_first in self.order:
+            terms.append(
+                f"{quoted(column)} {'DESC' if descending else 'ASC'} NULLS {'FIRST' if nulls_first else 'LAST'}"
+            )
+        return ", ".join(terms)
 
     def select_list(self, columns: Iterable[str]) -> str:
         """Return the expressions that give these columns their types in SQL."""

@@ -1,16 +1,16 @@
-"""The state of a view, and its result as the table `views.NAME`.
+"""The checkpoint of a view, and its result as the table `views.NAME`.
 
-The result is in the compacted topic `NAME`. A record's key is a JSON object of the key columns, and its value has all
-columns. The state says up to which offsets that topic has a whole result, and which types its columns have.
+The result is stored in the compacted topic `NAME`. A record's key is a JSON object of the key columns, and its value
+contains all columns. The checkpoint records the offsets that hold a complete result, its column types and its order.
 
-Crash: a step commits its records and the state in one transaction. The next start reads the inputs and the topic again,
-and writes the differences.
+Crash: a refresh commits its records and its checkpoint in one transaction. The next run rereads the inputs and the
+topic, and writes the differences.
 """
 
 from __future__ import annotations
 
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import pyarrow as pa
 
@@ -18,7 +18,7 @@ from strandline._base.arrow import as_table
 from strandline._base.optional import needs
 from strandline._jobs.log import State, StateFormat
 from strandline._sql.carriers import carrier_of
-from strandline._sql.tables import JobTable, NotReady, quoted
+from strandline._sql.tables import JobTable, NotReady, SortKey, quoted
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:
@@ -34,10 +34,18 @@ class ViewState(State, total=False):
     # The id of the topic `NAME`, as `Lineage.saved_id` spells it, and the end of the result in each partition.
     id: str
     ends: dict[str, int]
+    # The offset of the oldest live row, or a lower bound. Without it, readers start at the beginning of the partition.
+    starts: dict[str, int]
     # The name and DuckDB's type of each column.
     columns: list[list[str]]
     # The key columns. Checkpoints written by earlier releases lack them.
     key: list[str]
+    # The query's ORDER BY, as the fields of `SortKey`.
+    order: list[tuple[str, bool, bool]]
+    # The numeric columns of each input, so that a change to text is noticed across restarts.
+    numeric_inputs: dict[str, list[str]]
+    mode: Literal["incremental", "full"]
+    mode_reason: str
     value_format: str
     # The offsets of the inputs that the result includes, by topic and partition. They only show the lag.
     offsets: dict[str, dict[str, int]]
@@ -51,11 +59,21 @@ def table_of(job: str, state: ViewState, rest: Name) -> JobTable | None:
     if rest:
         return None
     if "columns" not in state:
-        raise NotReady(f"view {job!r} has no result yet: its run has not finished a first step")
+        raise NotReady(f"view {job!r} has no result yet: run it, or wait for its first refresh")
     schema, sql_types = _types(tuple((name, kind) for name, kind in state["columns"]))
     ends = {int(partition): end for partition, end in state["ends"].items()}
     key = tuple(state["key"]) if "key" in state else None
-    return JobTable(job, state["id"], ends, schema, partial(_rows, schema, state["value_format"]), sql_types, key)
+    starts = {int(partition): start for partition, start in state.get("starts", {}).items()}
+    rows = partial(_rows, schema, state["value_format"])
+    return JobTable(job, state["id"], ends, schema, rows, sql_types, key, _order_of(state), starts)
+
+
+def _order_of(state: ViewState) -> tuple[SortKey, ...]:
+    """Return the view's order. The key breaks ties, so that tied rows do not swap places when one is updated."""
+    order = [SortKey(*term) for term in state.get("order", ())]
+    sorted_columns = {term.column for term in order}
+    tie_breakers = [SortKey(column) for column in state.get("key", ()) if column not in sorted_columns]
+    return (*order, *tie_breakers) if order else ()
 
 
 @lru_cache(maxsize=64)

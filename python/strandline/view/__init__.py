@@ -1,33 +1,38 @@
-"""The result of any SQL query, kept up to date: the result of `Client.view`."""
+"""Materialized views, which keep the result of a SQL query current. Create one with `Client.view`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
-from strandline._jobs.status import JobStatus
 from strandline._sql import names
+from strandline._sql.query import options_and_tables
 from strandline._sql.tables import quoted
 from strandline.view._specs import QuerySpec, ViewSpec
+from strandline.view._status import ViewStatus
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     import pandas
     import polars
 
     from strandline._strandline import Client, Cluster
-    from strandline.typing import Duration, Position, ValueFormat
+    from strandline.typing import Duration, KeyReading, Numbers, Position, ReadSchema, ValueFormat
     from strandline.view._runner import ViewRunner
 
-__all__ = ["View", "ViewRun"]
+__all__ = ["View", "ViewRun", "ViewStatus"]
+
+_OPTIONS = "key, by, every, start, params, partitions, columns, key_format, schema, parse_dates, errors, value_format"
 
 
-class ViewRun(Run[JobStatus]):
-    """A view that runs in a thread; created by `View.start`. A notebook shows rows of its result as they change.
+class ViewRun(Run[ViewStatus]):
+    """A view running in a background thread, as returned by `View.start`.
+
+    In a notebook, it displays the first rows of the result and the total row count, and updates them live.
 
     Examples
     --------
@@ -40,51 +45,93 @@ class ViewRun(Run[JobStatus]):
     """
 
     __module__ = "strandline"
+    _runner: ViewRunner
+
+    def _repr_html_(self) -> str:
+        page = super()._repr_html_()
+        checkpoint = self._runner.checkpoint
+        return page if checkpoint is None else page + self._runner.display.html(checkpoint, is_final=not self.running)
 
     def _relation(self) -> Any:
         self.status()
         return self._runner.client.sql(f"FROM views.{quoted(self._runner.name)}")
 
     def to_pandas(self) -> pandas.DataFrame:
-        """Return the current result as a frame of pandas, or raise the error that has ended the view."""
+        """Read the current result into a pandas DataFrame.
+
+        Returns
+        -------
+        pandas.DataFrame
+            The rows of `views.NAME`, in the order of the query's ``ORDER BY``.
+
+        Raises
+        ------
+        JobError
+            If the view has failed or has no result yet.
+        """
         frame: pandas.DataFrame = self._relation().df()
         return frame
 
     def to_polars(self) -> polars.DataFrame:
-        """Return the current result as a frame of polars, or raise the error that has ended the view."""
+        """Read the current result into a polars DataFrame.
+
+        Returns
+        -------
+        polars.DataFrame
+            The rows of `views.NAME`, in the order of the query's ``ORDER BY``.
+
+        Raises
+        ------
+        JobError
+            If the view has failed or has no result yet.
+        """
         frame: polars.DataFrame = self._relation().pl()
         return frame
 
 
-class View(BaseJob[JobStatus]):
-    """A query whose result is kept in a compacted topic, and is written exactly once after each change of its inputs.
+class View(BaseJob[ViewStatus]):
+    """A materialized view: a query whose result is kept current in a compacted topic, with exactly-once writes.
 
-    It is created by `Cluster.view` and `Client.view`, which take the arguments after `client`. After each step,
-    `views.NAME` in `sql` equals the query on the records that the step has read. A view has no state but its result, so
-    its query may change between runs.
+    Create it with `Cluster.view` or `Client.view`. After each refresh, `views.NAME` in `sql` equals the query's result
+    on the records read so far. A view stores only its result, so its query can change between runs.
 
     Parameters
     ----------
     client : Cluster or Client
+        The cluster that stores the inputs and the result.
     name : str
-        The topic of the result, and its transactional id. The types of its columns are in the topic `NAME-state`.
+        The view's name, which also names its result topic. `sql` reads the result as `views.NAME`.
     query : str
-        Any query that `sql` takes. A compacted topic must be read as `latest.TOPIC`.
+        Any query that `sql` accepts. A compacted topic must be read as `latest.TOPIC`.
     key : str or list of str, optional
-        The columns that identify a row of the result. Without them, the result has one row at most.
+        The result columns that identify a row. Required unless the result has at most one row.
     by : str or list of str, optional
-        Columns of `key`. It declares that the result's rows of one value depend only on the input rows of that value,
-        so that a step runs the query only on the values that have changed. A wrong declaration stops the view.
+        Key columns that split the query into independent groups, so that a refresh recomputes only the changed
+        groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
     every : float, str or timedelta, optional
-        Runs the whole query this often even without new records, as a query with `now()` needs.
+        Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
     start : position, optional
-        As in `sql`. With a duration such as "7d", older rows leave the result at each step.
-    parse_dates : bool, default False
-        As in `sql`.
+        Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+    params : list or dict, optional
+        Values for the query's `?` or `$name` placeholders.
+    partitions : int or list of int, optional
+        The partitions to read from each input topic. Defaults to all.
+    columns : list of str or dict, optional
+        The columns to read from each input topic, or a mapping from new names to columns.
+    key_format : str, default "auto"
+        How to decode the keys of the input topics.
+    schema : pyarrow.Schema, dict or type, optional
+        The fields and types of the input values. By default they are inferred or read from the schema registry.
+    parse_dates : bool or list of str, default False
+        Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
+    errors : {"raise", "null", "column"}, default "raise"
+        How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
+        the reason in an extra column.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-        The format of the result's values. Its keys are JSON objects.
-    **tables
-        As in `sql`. A frame stays as it is. A scan gives its topic, its start and its columns; its end is ignored.
+        The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+    **tables : Scan, Topic or DataFrame
+        Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
+        its topic past its end. A table may be named after a read option, as in ``errors=frame``.
 
     Examples
     --------
@@ -93,8 +140,9 @@ class View(BaseJob[JobStatus]):
     ...     for amount in (30, 12):
     ...         _ = producer.send("orders", {"customer": "ada", "amount": amount}).result()
     ...     query = "SELECT customer, sum(amount) AS total FROM orders GROUP BY ALL"
-    ...     cluster.view("revenue", query, key="customer").run(until="latest").written
-    ...     cluster.sql("FROM views.revenue").fetchall()
+    ...     revenue = cluster.view("revenue", query, key="customer")
+    ...     revenue.run(until="latest").written
+    ...     revenue.to_polars().rows()
     1
     [('ada', 42)]
     """
@@ -113,20 +161,40 @@ class View(BaseJob[JobStatus]):
         by: str | Sequence[str] | None = None,
         every: Duration | None = None,
         start: Position | None = None,
-        parse_dates: bool = False,
+        params: Sequence[Any] | Mapping[str, Any] | None = None,
+        partitions: Numbers | None = None,
+        columns: Sequence[str] | dict[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        schema: ReadSchema | None = None,
+        parse_dates: bool | Sequence[str] = False,
+        errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
         **tables: Any,
     ) -> None:
-        """Check the arguments; sends no request."""
+        """Validate the arguments without sending a request."""
         needs("duckdb", "a view", refuses_older=True)
         needs("pyarrow", "a view", refuses_older=True)
         for keyword, table in tables.items():
             if isinstance(table, str | int | float | list | tuple | dict | type | None):
-                advice = "a keyword must be a table, or one of key, by, every, start, parse_dates and value_format"
-                raise TypeError(f"{keyword} is {table!r:.80}: {advice}")
+                raise TypeError(f"{keyword} is {table!r:.80}: a keyword must be a table, or one of {_OPTIONS}")
+        # A table can be named after a read option, so the type of each value decides.
+        options, named_like_options = options_and_tables(
+            {
+                "params": params,
+                "partitions": partitions,
+                "columns": columns,
+                "key_format": key_format,
+                "schema": schema,
+                "parse_dates": parse_dates,
+                "errors": errors,
+            }
+        )
+        if "partitions" in options:
+            options["partitions"] = convert.numbers("partitions", options["partitions"])
+        query_params = options.pop("params", None)
         self._spec = ViewSpec(
             name=name,
-            query=QuerySpec(query, start, {"parse_dates": True} if parse_dates else {}, tables),
+            query=QuerySpec(query, start, options, tables | named_like_options, query_params),
             key=[] if key is None else convert.names("key", key),
             by=[] if by is None else convert.names("by", by),
             every=None if every is None else convert.duration("every", every),
@@ -136,7 +204,7 @@ class View(BaseJob[JobStatus]):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The view's name."""
         return self._spec.name
 
     @property
@@ -155,17 +223,84 @@ class View(BaseJob[JobStatus]):
         return topic.lower() == self.name.lower()
 
     def start(self) -> ViewRun:
-        """Run it in a thread, in place of a view of this name that this process has started.
+        """Run the view in a background thread, replacing any running view with the same name.
 
-        It returns once `views.NAME` has the first result, or the view waits for an input.
+        Returns once the first result is committed, or the view is waiting for an input.
 
         Returns
         -------
         ViewRun
-            It has `to_pandas()` and `to_polars()` beside the methods of `Run`, and a notebook shows its result.
+            A handle for reading the result and stopping the view. It is also a context manager.
         """
         self._stop_earlier()
         return ViewRun(self._new_runner(None))
+
+    def _relation(self) -> Any:
+        return self._client.sql(f"FROM views.{quoted(self.name)}")
+
+    def to_pandas(self) -> pandas.DataFrame:
+        """Read the last committed result, without refreshing it, into a pandas DataFrame.
+
+        Returns
+        -------
+        pandas.DataFrame
+            The rows of `views.NAME`, in the order of the query's ``ORDER BY``.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If the view has never run.
+        JobError
+            If the view has no result yet.
+        """
+        frame: pandas.DataFrame = self._relation().df()
+        return frame
+
+    def to_polars(self) -> polars.DataFrame:
+        """Read the last committed result, without refreshing it, into a polars DataFrame.
+
+        Returns
+        -------
+        polars.DataFrame
+            The rows of `views.NAME`, in the order of the query's ``ORDER BY``.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If the view has never run.
+        JobError
+            If the view has no result yet.
+        """
+        frame: polars.DataFrame = self._relation().pl()
+        return frame
+
+    def reset(self, *, clear: bool = False) -> None:
+        """Stop the view wherever it runs, and forget its input positions.
+
+        Every run recomputes the result from the view's `start`, so changing the query needs no reset.
+
+        Parameters
+        ----------
+        clear : bool, default False
+            Also delete every row of the result by writing tombstones. The next run then rewrites all rows.
+
+        Raises
+        ------
+        JobError
+            If the name belongs to another kind of job, or to a topic that no view has written.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     view = cluster.view("answer", "SELECT 42 AS answer")
+        ...     _ = view.run(until="latest")
+        ...     view.reset(clear=True)
+        ...     len(view.to_polars())
+        0
+        """
+        self._stop_earlier()
+        self._new_runner(None).reset(clear=clear)
 
     def __repr__(self) -> str:
         """Show the name and the query."""

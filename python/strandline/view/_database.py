@@ -1,17 +1,19 @@
-"""DuckDB for one query that runs again and again.
+"""The DuckDB connection and the temporary files of one query that runs repeatedly.
 
-It has one thread, because with more the sums of floats differ between two runs over the same rows, so each step would
-write every row. Its tables are in a temporary file without a write-ahead log: a start loads them again.
+DuckDB uses one thread, because parallel floating-point sums differ from run to run, and each refresh would then rewrite
+every row. Tables live in a temporary file without a write-ahead log, since startup reloads them.
 """
 
 from __future__ import annotations
 
+import itertools
 import tempfile
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import duckdb
+import pyarrow as pa
 
 from strandline._base.arrow import as_table
 from strandline._sql.tables import quoted
@@ -19,12 +21,42 @@ from strandline._sql.tables import quoted
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    import pyarrow as pa
-
 # The name of the attached file. It has a space, so that no query means it by accident.
 _FILE = "strandline inputs"
 # After so many changed rows the file is written, which compresses new rows and frees the room of deleted ones.
 _CHECKPOINT_ROWS = 500_000
+
+
+class _Stream:
+    """Exports a table only as an Arrow stream, so that DuckDB evaluates filters itself instead of through pyarrow."""
+
+    def __init__(self, rows: pa.Table) -> None:
+        self.rows = rows
+
+    def __arrow_c_schema__(self) -> object:
+        return self.rows.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        return self.rows.__arrow_c_stream__(requested_schema)
+
+
+class Slot:
+    """A name for Arrow rows that can be replaced without changing DuckDB's catalog."""
+
+    def __init__(self, connection: Any, name: str) -> None:
+        """Reserve the name."""
+        self.name = quoted(name)
+        self._unquoted_name = name
+        self._connection = connection
+        self._stream: _Stream | None = None
+
+    def set(self, rows: pa.Table) -> None:
+        """Replace the rows. The schema must not change inside `Database.rolled_back`."""
+        if self._stream is not None and self._stream.rows.schema == rows.schema:
+            self._stream.rows = rows
+        else:
+            self._stream = _Stream(rows)
+            self._connection.register(self._unquoted_name, self._stream)
 
 
 class Database:
@@ -33,21 +65,26 @@ class Database:
     def __init__(self) -> None:
         """Create the file."""
         self._changed_rows = 0
-        self._table_count = 0
+        self._numbers = itertools.count()
+        # The spill files that could not be deleted yet.
+        self._spilled: list[Path] = []
         with ExitStack() as stack:
-            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strandline-view-")))
-            config: Any = {"python_enable_replacements": False, "threads": 1, "temp_directory": str(folder / "spilled")}
+            temporary = tempfile.TemporaryDirectory(prefix="strandline-view-", ignore_cleanup_errors=True)
+            directory = self._directory = Path(stack.enter_context(temporary))
+            config: Any = {
+                "python_enable_replacements": False,
+                "threads": 1,
+                "temp_directory": str(directory / "spilled"),
+            }
             self.connection = stack.enter_context(duckdb.connect(config=config))
             self.connection.execute("SET TimeZone = 'UTC'")
             # In a notebook that cannot show a progress bar, DuckDB refuses even to switch it off.
             with suppress(duckdb.InvalidInputException):
                 self.connection.execute("SET enable_progress_bar = false")
-            file = folder / "inputs.duckdb"
+            file = directory / "inputs.duckdb"
             literal = str(file).replace("'", "''")
             self.connection.execute(f"ATTACH '{literal}' AS {quoted(_FILE)} (RECOVERY_MODE 'no_wal_writes')")
-            # Without a name, the file takes no room after a kill. Windows cannot remove an open file.
-            with suppress(PermissionError):
-                file.unlink()
+            _try_unlink(file)
             self._resources = stack.pop_all()
 
     def close(self) -> None:
@@ -57,21 +94,35 @@ class Database:
 
     def new_table_name(self) -> str:
         """Return a name for a table in the file."""
-        self._table_count += 1
-        return quoted(_FILE, "main", f"table {self._table_count}")
+        return quoted(_FILE, "main", f"table {next(self._numbers)}")
+
+    def new_slot(self) -> Slot:
+        """Return a slot with an unused name."""
+        return Slot(self.connection, f"strandline slot {next(self._numbers)}")
+
+    def spill(self, rows: pa.Table) -> pa.Table:
+        """Return a memory-mapped copy of a table, which the operating system can page out."""
+        # A cleaner of temporary files may have removed the directory, which is usually empty.
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        path = self._directory / f"rows-{next(self._numbers)}.arrow"
+        with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, rows.schema) as writer:
+            writer.write_table(rows)
+        with pa.memory_map(str(path)) as file:
+            mapped = pa.ipc.open_stream(file).read_all()
+        self._spilled = [spilled for spilled in (*self._spilled, path) if not _try_unlink(spilled)]
+        return mapped
 
     def execute(self, statement: str, **tables: pa.Table | pa.RecordBatch) -> None:
         """Run a statement that reads these rows under the names `"strandline KEYWORD"`."""
-        with self.registered(**tables):
+        with self._registered(**tables):
             self.connection.execute(statement)
 
-    def fetch(self, statement: str, **tables: pa.Table | pa.RecordBatch) -> pa.Table:
-        """Run a statement as `execute` does, and return its rows."""
-        with self.registered(**tables):
-            return as_table(self.connection.sql(statement))
+    def fetch(self, statement: str, params: Any = None) -> pa.Table:
+        """Run a statement and return its rows."""
+        return as_table(self.connection.sql(statement, params=params))
 
     @contextmanager
-    def registered(self, **tables: Any) -> Iterator[None]:
+    def _registered(self, **tables: Any) -> Iterator[None]:
         """Give rows the names `"strandline KEYWORD"` within the block."""
         for name, rows in tables.items():
             self.connection.register(f"strandline {name}", rows)
@@ -98,3 +149,12 @@ class Database:
         if self._changed_rows >= _CHECKPOINT_ROWS:
             self.connection.execute(f"CHECKPOINT {quoted(_FILE)}")
             self._changed_rows = 0
+
+
+def _try_unlink(path: Path) -> bool:
+    """Unlink a file that may be in use, so that a killed process leaves nothing behind. Windows does not allow that."""
+    try:
+        path.unlink()
+    except PermissionError:
+        return False
+    return True

@@ -1,7 +1,7 @@
-"""Keeps an input as a table of DuckDB. If in doubt, it loads the input again.
+"""Keeps an input in step with its topic. When in doubt, the input is reloaded.
 
-A table has only the columns that the query uses, and the position of each row in its topic. A keyed input has a second
-table of *heads*: the last record of each key in each partition, among which the rule of `Topic.latest` picks the rows.
+An input stores only the columns that the query uses. A keyed input reads keys first and then decodes only the current
+records, so that superseded records affect neither its types nor its errors.
 """
 
 from __future__ import annotations
@@ -15,45 +15,48 @@ from strandline import errors
 from strandline._jobs.origins import topic_id
 from strandline._sql.tables import quoted
 from strandline.scan import Scan, _latest as latest
+from strandline.scan._index import RowIndex
 from strandline.scan._selection import selected
 from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, Outgrown
+from strandline.view._storage import InputRows
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
+    from strandline.scan._index import Commit
     from strandline.view._database import Database
     from strandline.view._sources import Source
 
-_P, _O, _T = map(quoted, (PARTITION, OFFSET, TIMESTAMP))
+# New batches are stored together until they reach this size, because each partition yields its own small batch.
+_APPEND_BYTES = 1 << 20
+# The number of deleted keys that never justifies a reload.
+_TOLERATED_TOMBSTONES = 1_000_000
 
 
 class Input(ABC):
     """An input of a query."""
 
-    def __init__(self, database: Database, source: Source, by: list[str], pause: Callable[[float], object]) -> None:
-        """Create it without a table. `pause` is called between batches, and may raise to end a load."""
+    def __init__(self, database: Database, source: Source, pause: Callable[[float], object]) -> None:
+        """Create an input without loading it. `pause` is called between batches, and may raise to cancel a load."""
         self.source = source
-        self.table = database.new_table_name()
-        # The offsets whose rows the table has, and the id of their topic. The id is `None` until it is loaded.
+        self.rows = InputRows(database, pause)
+        self.schema = pa.schema([])
+        # Whether the next load must prepare for incremental refreshes.
+        self.may_be_grouped = False
+        # The offsets that the rows reflect, and the ID of their topic, which is `None` until the input is loaded.
         self.ranges: Ranges = {}
         self._topic_id: str | None = None
-        # The table's columns for the names in `by`; empty unless it has all of them.
-        self.by_columns: list[str] = []
-        # Those columns of the rows that the last update has added or removed.
-        self.touched: list[pa.Table] = []
+        # The outcome of the last update.
         self.has_changed = False
         self.was_loaded = False
         self.read_count = 0
-        self._database = database
-        self._by = by
         self._pause = pause
         self._log_ranges: Ranges = {}
-        self._select_list = "*"
 
     def has_news(self, log: NativeScan) -> bool:
-        """Return whether the log is another one than at the last update."""
+        """Return whether the log has changed since the last update."""
         scan = Scan(log)
         return self._must_load(scan) or scan.ranges != self._log_ranges
 
@@ -66,11 +69,10 @@ class Input(ABC):
         return any(ranges.get(partition, (0, 0))[1] < end for partition, (_, end) in self._log_ranges.items())
 
     def update(self, log: NativeScan, wanted: Collection[str] | None, *, must_load: bool = False) -> None:
-        """Give the table the rows of these records, with the `wanted` columns."""
-        self.touched = []
+        """Catch up with the log, keeping the `wanted` columns."""
         self.has_changed = False
         records, since = self.source.since_start(log)
-        self.was_loaded = must_load or self._must_load(Scan(log)) or not self._has_advanced(records, since)
+        self.was_loaded = must_load or self._must_load(Scan(log)) or not self._try_advance(records, since)
         if self.was_loaded:
             self._topic_id = None
             self._load(records, wanted, is_thorough=must_load)
@@ -79,179 +81,153 @@ class Input(ABC):
         self._log_ranges = Scan(log).ranges
         self.ranges = Scan(records).ranges
 
-    def _has_advanced(self, records: NativeScan, since: int | None) -> bool:
-        """Apply the records after the known ones. Return `False` if the input must be loaded again instead."""
+    def _try_advance(self, records: NativeScan, since: int | None) -> bool:
+        """Apply the new records. Return `False` if the input must be reloaded instead."""
         new_ranges = []
-        expired = []
+        moved_starts = {}
         for partition, first, end in records.ranges:
             known_first, known_end = self.ranges.get(partition, (first, first))
             if first < known_first:
                 return False
             if first > known_first:
-                expired.append(f"({_P} = {partition} AND {_O} < {first})")
+                moved_starts[partition] = first
             if max(first, known_end) < end:
                 new_ranges.append((partition, known_end, end))
-        if since is not None:
-            expired.append(f"epoch_ms({_T}) < {since}")
-        if not new_ranges and not expired:
+        if not new_ranges and not moved_starts and since is None:
             return True
+        self.rows.compact(keep_tombstones=len(records.ranges) > 1)
         try:
-            self._advance(records, records.within(new_ranges), " OR ".join(expired))
+            self._advance(records, records.within(new_ranges), moved_starts, since)
         except (Outgrown, errors.InvalidRecordError, errors.OffsetOutOfRangeError):
             return False
         return True
 
     @abstractmethod
     def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
-        """Create the table. With `is_thorough`, all records are searched for fields."""
+        """Replace all rows. With `is_thorough`, search every record for fields instead of a sample."""
 
     @abstractmethod
-    def _advance(self, records: NativeScan, new: NativeScan, expired: str) -> None:
-        """Apply the `new` ones of the records, and remove the rows for which the condition `expired` holds, if any."""
+    def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
+        """Apply the `new` records, and remove the rows before the offsets in `starts` or the timestamp `since`."""
 
-    def _fill(
-        self, records: NativeScan, wanted: Collection[str] | None, positions: pa.Table | None, is_thorough: bool
-    ) -> None:
-        """Create the table with a row for each record, and with types that fit all of them."""
+    def _fill(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+        """Store one row per record, with types that can represent all of them."""
         self.source.choose_columns(records, wanted)
         if is_thorough:
             self.source.widen(records)
         try:
-            self._create(records, positions)
+            self._create(records)
         except Outgrown:
             self.source.widen(records)
-            self._create(records, positions)
+            self._create(records)
 
-    def _create(self, records: NativeScan, positions: pa.Table | None) -> None:
-        empty = _with_positions(self.source.empty(), positions, 0)
-        self._select_list = self.source.select_list()
-        self.by_columns = []
-        statement = f'CREATE OR REPLACE TABLE {self.table} AS SELECT {self._select_list} FROM "strandline rows"'
-        self._database.execute(statement, rows=empty)
-        self._insert(records, positions)
-        by_lower = {name.lower(): name for name in reversed(empty.column_names)}
-        if all(name.lower() in by_lower for name in self._by):
-            self.by_columns = [by_lower[name.lower()] for name in self._by]
+    def _create(self, records: NativeScan) -> None:
+        empty = self.source.empty()
+        self.schema = empty.schema
+        index = self.rows.index if self.source.is_keyed else RowIndex()
+        self.rows.create(index, empty, self.source.select_list(), can_gather=self.may_be_grouped)
+        self._append(records)
 
-    def _insert(self, records: NativeScan, positions: pa.Table | None) -> None:
-        """Add a row for each record. `positions` has their partitions and offsets, unless the source adds those."""
+    def _append(self, records: NativeScan) -> None:
         count = 0
-        statement = f'INSERT INTO {self.table} SELECT {self._select_list} FROM "strandline rows"'
+        pending = []
+        pending_bytes = 0
         for batch in self.source.rows(records):
-            self._pause(0)
-            self._change(statement, rows=_with_positions(pa.Table.from_batches([batch]), positions, count))
             count += batch.num_rows
-        self.read_count += 0 if self.source.is_keyed else count
+            pending.append(batch)
+            pending_bytes += batch.get_total_buffer_size()
+            if pending_bytes >= _APPEND_BYTES:
+                self.rows.append(pa.Table.from_batches(pending))
+                pending = []
+                pending_bytes = 0
+        if pending:
+            self.rows.append(pa.Table.from_batches(pending))
+        self.has_changed |= count > 0
+        if not self.source.is_keyed:
+            self.rows.index.append(count)
+            self.read_count += count
 
-    def _change(self, statement: str, **tables: pa.Table) -> None:
-        """Run an INSERT or a DELETE, and note the groups that it has touched."""
-        returned = ", ".join(map(quoted, self.by_columns)) or "true"
-        groups = self._database.fetch(f"{statement} RETURNING {returned}", **tables)
-        if self.by_columns:
-            self.touched.append(groups)
-        self.has_changed |= groups.num_rows > 0
-        self._database.note_changed(groups.num_rows)
-
-    def query(self, condition: str = "true") -> str:
-        """Return the query for the rows that meet a condition, without the columns of their positions."""
-        own = [_P, _O] if self.source.is_keyed else [_P, _O, _T]
-        return f"SELECT * EXCLUDE ({', '.join(own)}) FROM {self.table} WHERE {condition}"
-
-
-def _with_positions(rows: pa.Table, positions: pa.Table | None, first: int) -> pa.Table:
-    for name in () if positions is None else (PARTITION, OFFSET):
-        rows = rows.append_column(name, positions[name].slice(first, rows.num_rows))  # type: ignore[index]
-    return rows
+    def query(self, *, gathered: bool = False, condition: str | None = None) -> str:
+        """Return the SQL for the input as the user's query sees it: all rows, or only the `gathered` ones."""
+        query = self.rows.gathered_sql if gathered else self.rows.table_sql
+        if not self.source.is_keyed:
+            positions = ", ".join(map(quoted, (PARTITION, OFFSET, TIMESTAMP)))
+            query = f"SELECT * EXCLUDE ({positions}) FROM ({query})"
+        if condition is not None:
+            query = f"FROM ({query}) WHERE {condition}"
+        if order := self.source.order_by():
+            query = f"FROM ({query}) ORDER BY {order}"
+        return query
 
 
 class AllRecords(Input):
-    """An input with a row for each record."""
+    """An input with one row per record."""
 
     def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
         if self.source.is_compacted():
             topic = self.source.topic.name
             name = topic if topic.isidentifier() else quoted(topic)
-            problem = f"topic {topic} is compacted, so its records may disappear without a sign"
-            raise ValueError(f"{problem}: read it as latest.{name}")
-        self._fill(records, wanted, None, is_thorough)
+            problem = f"topic {topic} is compacted, so its records can disappear without notice"
+            raise ValueError(f"{problem}: read it as latest.{name}, or as views.{name} if it is a view")
+        self._fill(records, wanted, is_thorough=is_thorough)
 
-    def _advance(self, records: NativeScan, new: NativeScan, expired: str) -> None:
-        if expired:
-            self._change(f"DELETE FROM {self.table} WHERE {expired}")
-        self._insert(new, None)
+    def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
+        # Each condition begins with a plain comparison, which lets DuckDB skip most of the table.
+        conditions = []
+        if since is not None:
+            conditions.append(f"{quoted(TIMESTAMP)} < epoch_ms({since}::BIGINT)::TIMESTAMPTZ")
+        if starts:
+            cases = " ".join(f"WHEN {partition} THEN {start}" for partition, start in starts.items())
+            offset = quoted(OFFSET)
+            conditions.append(f"{offset} < {max(starts.values())} AND {offset} < CASE {quoted(PARTITION)} {cases} END")
+        for condition in conditions:
+            self.has_changed |= self.rows.remove_where(condition) > 0
+        self._append(new)
 
 
 class LatestRecords(Input):
-    """An input with a row for each key whose last record is no tombstone."""
+    """An input with one row per key whose last record is not a tombstone."""
 
-    def __init__(self, database: Database, source: Source, by: list[str], pause: Callable[[float], object]) -> None:
-        """Create it without a table."""
-        super().__init__(database, source, by, pause)
-        self._heads = database.new_table_name()
-        # The heads of the keys that an update changes.
-        self._changed = database.new_table_name()
+    _loaded_heads = 0
 
     def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
-        self._read_keys(records)
-        self._keep_last_heads()
-        self._database.execute(f"CREATE OR REPLACE TABLE {self._heads} AS FROM {self._changed} LIMIT 0")
-        positions = self._store_heads(records)
-        self._fill(selected(records, *positions.columns), wanted, positions, is_thorough)
+        index = self.rows.index = RowIndex()
+        self._read_keys(self.source.snapshot(records))
+        self._loaded_heads = index.head_count()
+        self._fill(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
 
-    def _advance(self, records: NativeScan, new: NativeScan, expired: str) -> None:
-        database = self._database
-        if self._read_keys(new) and self.source.is_compacted():
-            # Compaction has passed the new records, so it may have removed tombstones that were never read.
+    def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
+        index = self.rows.index
+        if index.head_count() > 4 * max(self._loaded_heads, len(index)) + _TOLERATED_TOMBSTONES:
+            # A reload forgets the tombstones that compaction has removed from the topic.
             raise Outgrown
-        keys = f"SELECT key FROM {self._changed}"
-        if expired:
-            keys += f" UNION ALL SELECT key FROM {self._heads} WHERE {expired}"
-        old = database.fetch(f"DELETE FROM {self._heads} WHERE key IN ({keys}) RETURNING *")
-        if old.num_rows:
-            remaining = f"NOT ({expired})" if expired else "true"
-            database.execute(f'INSERT INTO {self._changed} FROM "strandline old" WHERE {remaining}', old=old)
-            same = f"old.{_P} = rows.{_P} AND old.{_O} = rows.{_O}"
-            self._change(f'DELETE FROM {self.table} AS rows USING "strandline old" AS old WHERE {same}', old=old)
-        self._keep_last_heads()
-        positions = self._store_heads(records)
-        self._insert(selected(records, *positions.columns), positions)
+        if self._read_keys(new) and self.source.is_compacted():
+            # Compaction has reached the new records, so it may have removed tombstones that were never read.
+            raise Outgrown
+        if starts:
+            index.expire(starts)
+        commit = index.commit()
+        self.rows.note_removed(commit.removed_rows)
+        self.has_changed |= len(commit.removed_rows) > 0
+        self._append(_added_records(records, commit))
 
     def _read_keys(self, records: NativeScan) -> bool:
-        """Fill the table of changed heads with these records. Return whether some of their offsets have no record."""
-        columns = f"key BLOB, {_P} INTEGER, {_O} BIGINT, millis BIGINT, is_tombstone BOOLEAN"
-        self._database.execute(f"CREATE OR REPLACE TABLE {self._changed} ({columns})")
+        """Apply the keys of these records to the index. Return whether their offsets have gaps."""
         names = ["key", "partition", "offset", "timestamp"]
-        scan = latest.shaped(self.source.topic, records, columns=names, tombstones="is_tombstone")
-        values = 'key, partition, "offset", coalesce(epoch_ms(timestamp), -1), is_tombstone'
-        statement = f'INSERT INTO {self._changed} SELECT {values} FROM "strandline keys" WHERE key IS NOT NULL'
+        scan = latest.shaped(self.source.topic, records, columns=names, tombstones="tombstone")
         reader = scan._native.batches(False)
-        for keys in map(pa.record_batch, reader):
+        for batch in map(pa.record_batch, reader):
             self._pause(0)
-            self._database.execute(statement, keys=keys)
-            self.read_count += keys.num_rows
+            self.rows.index.apply(
+                batch["key"],
+                partitions=batch["partition"],
+                offsets=batch["offset"],
+                timestamps=batch["timestamp"],
+                tombstones=batch["tombstone"],
+            )
+            self.read_count += batch.num_rows
         return reader.has_gaps
 
-    def _keep_last_heads(self) -> None:
-        """Reduce the changed heads to the last record of each key in each partition."""
-        last = f"max({_O}) AS {_O}, arg_max(millis, {_O}) AS millis, arg_max(is_tombstone, {_O}) AS is_tombstone"
-        query = f"SELECT key, {_P}, {last} FROM {self._changed} GROUP BY key, {_P}"
-        self._database.execute(f"CREATE OR REPLACE TABLE {self._changed} AS {query}")
 
-    def _store_heads(self, records: NativeScan) -> pa.Table:
-        """Store the changed heads, and return the partitions and offsets of those that give their key a row."""
-        is_alone = len(records.ranges) == 1
-        # A tombstone must be kept only to hide an older record of its key in another partition.
-        kept = "NOT is_tombstone" if is_alone else "true"
-        self._database.execute(f"INSERT INTO {self._heads} FROM {self._changed} WHERE {kept}")
-        is_newer = f"other.millis > head.millis OR (other.millis = head.millis AND other.{_P} > head.{_P})"
-        newer = f"FROM {self._changed} AS other WHERE other.key = head.key AND ({is_newer})"
-        wins = "true" if is_alone or not self._has_moved_keys() else f"NOT EXISTS ({newer})"
-        query = f"SELECT {_P}, {_O} FROM {self._changed} AS head WHERE NOT is_tombstone AND {wins} ORDER BY ALL"
-        positions = self._database.fetch(query)
-        self._database.execute(f"DROP TABLE {self._changed}")
-        return positions
-
-    def _has_moved_keys(self) -> bool:
-        """Return whether a changed key may be in several partitions. Hashes take less memory than keys."""
-        query = f"SELECT count(DISTINCT hash(key)) < count(*) FROM {self._changed}"
-        return bool(self._database.fetch(query)[0][0].as_py())
+def _added_records(records: NativeScan, commit: Commit) -> NativeScan:
+    return selected(records, pa.chunked_array([commit.partitions]), pa.chunked_array([commit.offsets]))

@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from strandline._jobs import topics
+from strandline.view._output import CONFIGS, EARLIER_CONFIGS
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from strandline._base.clients import Connected
 
 
-def may_overwrite(client: Connected, name: str, view_configs: Mapping[str, object]) -> bool:
+def may_overwrite(client: Connected, name: str) -> bool:
     """Return whether a topic is missing, empty, or the result of a deleted view.
 
     A result has one partition, exactly the configs that a view sets, and JSON objects as keys.
@@ -24,5 +23,5 @@ def may_overwrite(client: Connected, name: str, view_configs: Mapping[str, objec
     if not keys:
         return True
     configs = topics.configs_of(client, name)
-    has_view_configs = all(configs.get(key) == str(value) for key, value in view_configs.items())
+    has_view_configs = any(expected.items() <= configs.items() for expected in (CONFIGS, EARLIER_CONFIGS))
     return has_view_configs and topic.num_partitions == 1 and (keys[0] or b"").startswith(b"{")

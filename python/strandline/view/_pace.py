@@ -1,4 +1,4 @@
-"""Decides when a step or a check is due. It has no I/O: times are arguments, in seconds."""
+"""Decides when a refresh or a check is due. It has no I/O: times are arguments, in seconds."""
 
 from __future__ import annotations
 
@@ -9,17 +9,20 @@ from strandline._jobs.pace import StepPace
 
 # The shortest wait for records, so that a whole query that is due and cannot run causes no busy loop.
 _LEAST_WAIT = 0.02
-# The least time between two checks of `by`, and how many times its duration a check rests at least.
+# The minimum time between two checks against the full query.
 _CHECK = 1.0
+# The pause after a check, as a multiple of its duration. A declared `by` is likelier to be wrong than derived groups.
 _CHECK_REST = 9
+_RARE_CHECK_REST = 49
 
 
 class Pace:
     """The times of a view's next step and next check."""
 
-    def __init__(self, every: float | None) -> None:
+    def __init__(self, every: float | None, *, checks_rarely: bool = False) -> None:
         """Create it for a view that runs its whole query at least every so many seconds."""
         self._every = math.inf if every is None else every
+        self._check_rest = _RARE_CHECK_REST if checks_rarely else _CHECK_REST
         self._steps = StepPace()
         self._next_step = -math.inf
         self._next_whole = math.inf
@@ -37,7 +40,7 @@ class Pace:
 
     def note_check(self, began: float, ended: float) -> None:
         """Note a check."""
-        self._next_check = ended + max(_CHECK, _CHECK_REST * (ended - began))
+        self._next_check = ended + max(_CHECK, self._check_rest * (ended - began))
         self._has_unchecked_steps = False
 
     def rest(self, now: float) -> float:

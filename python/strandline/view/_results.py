@@ -1,44 +1,57 @@
-"""Encodes the result of a query, and finds its differences from the last one. It has no I/O.
+"""Encodes a query's result and finds its differences from the previous one. It has no I/O.
 
-Two rows are the same if their JSON is. A *group* is the hash of a row's `by` columns: if two values have one hash, a
-step only computes more rows than it needs.
+Two rows are equal if their JSON is equal.
 """
 
 from __future__ import annotations
 
 import json
 import math
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import TRUE, combined, integer, null, text
+from strandline._base.arrow import TRUE, combined, text
 from strandline._strandline import _json_rows
+from strandline.scan._row_store import KeyedTable, row_range
 
-_ENCODED = pa.schema({"key": pa.large_binary(), "value": pa.large_binary(), "group": pa.uint64()})
-# The kept rows are copied together when they are in so many parts.
-_MAX_CHUNKS = 200
-_NO_GROUP = integer(0).cast(pa.uint64())
+if TYPE_CHECKING:
+    from strandline.scan._index import Column
+
+# `offset` is a lower bound for the offset of the row's record.
+_KEPT = pa.schema({"key": pa.large_binary(), "value": pa.large_binary(), "offset": pa.int64()})
+
+
+class InvalidKey(ValueError):
+    """The view's key does not identify the rows of its result."""
+
+    def __init__(self, problem: str) -> None:
+        """Add the advice to a description of the problem."""
+        super().__init__(f"{problem}: give key= the columns that identify a row")
 
 
 class Result(NamedTuple):
     """The rows of a query."""
 
-    # The name and DuckDB's type of each column.
+    # The name and DuckDB type of each column.
     columns: list[list[str]]
     # The rows, in the carriers of those types.
     rows: pa.Table
-    # The group of each row; `None` without `by`.
-    groups: pa.ChunkedArray | None
+    # The group of each row, if the view is incremental.
+    groups: pa.ChunkedArray | None = None
+
+    def filter(self, mask: Column) -> Result:
+        """Return the rows that a mask selects."""
+        return Result(self.columns, self.rows.filter(mask), None if self.groups is None else self.groups.filter(mask))
 
 
 class Changes(NamedTuple):
-    """What a step must write."""
+    """What a refresh must write."""
 
-    # For each row of the result, whether it is new or has changed.
+    # Whether each row of the result is new or changed, and the encoded rows for which that is true.
     is_changed: pa.ChunkedArray
-    # The keys of the rows that are gone.
+    upserts: pa.Table
     deleted_keys: pa.ChunkedArray
 
 
@@ -58,79 +71,89 @@ def column_of(names: list[str], name: str, argument: str) -> str:
 
 
 def encoded(result: Result, key: list[str]) -> pa.Table:
-    """Return the `key`, the `value` and the `group` of each row. Refuses a result in which two rows have one key."""
+    """Return the `key`, the `value` and any `group` of each row. Raises `InvalidKey`."""
     rows = result.rows
     keys = json_of(rows.select([column_of(rows.column_names, name, "key") for name in key]))
     if not key and rows.num_rows > 1:
-        raise ValueError(f"its result has {rows.num_rows:,} rows: give key= the columns that identify a row")
+        raise InvalidKey(f"its result has {rows.num_rows:,} rows")
     if pc.count_distinct(keys).as_py() < len(keys):
         counts = pc.value_counts(keys)
-        repeated = counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0].as_py().decode()
-        raise ValueError(f"several rows of its result have the key {repeated:.300}: key= must identify a row")
-    groups = pa.repeat(_NO_GROUP, len(keys)) if result.groups is None else result.groups
-    return pa.table([keys, json_of(rows), groups], schema=_ENCODED)
+        raise _duplicate(counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0])
+    table = pa.Table.from_arrays([keys, json_of(rows)], ["key", "value"])
+    return table if result.groups is None else table.append_column("group", result.groups)
 
 
-def from_topic(keys: pa.ChunkedArray, values: pa.ChunkedArray | pa.Array) -> pa.Table:
-    """Return the rows that a topic has, as `encoded` does. Their groups are unknown. A null equals no value."""
-    groups = pa.repeat(_NO_GROUP, len(keys))
-    return pa.table([keys.cast(pa.large_binary()), values.cast(pa.large_binary()), groups], schema=_ENCODED)
-
-
-def _old_values(old: pa.Table, new: pa.Table) -> pa.ChunkedArray:
-    """Return the old value of each new row, or null."""
-    return old["value"].take(pc.index_in(new["key"], combined(old["key"])))
-
-
-def _changes(old: pa.Table, new: pa.Table) -> Changes:
-    is_changed = pc.not_equal(_old_values(old, new), new["value"]).fill_null(TRUE)
-    is_deleted = pc.invert(pc.is_in(old["key"], combined(new["key"])))
-    return Changes(is_changed, old["key"].filter(is_deleted))
+def _duplicate(key: pa.Scalar) -> InvalidKey:
+    return InvalidKey(f"several rows of its result have the key {key.as_py().decode():.300}")
 
 
 class KeptResult:
-    """The encoded rows that the view's topic has."""
+    """The encoded rows that the view's topic contains, in the order in which they were written."""
 
-    def __init__(self, rows: pa.Table) -> None:
-        """Create it with the result of `from_topic`."""
-        # A row whose group is null was replaced. Dropping it at once would copy all others in each step.
-        self._rows = rows
+    def __init__(self, keys: Column, values: Column, offsets: Column) -> None:
+        """Start from the topic's current records. A null value differs from every row."""
+        self._table = KeyedTable(_KEPT)
+        self._table.upsert(pa.Table.from_arrays([keys, values, offsets], _KEPT.names).cast(_KEPT), keys)
 
     def rows(self) -> pa.Table:
-        """Return the rows."""
-        if self._rows["group"].null_count:
-            self._rows = self._rows.filter(self._rows["group"].is_valid())
-        return self._rows
+        """Return all rows."""
+        return self._table.store.take(self._table.live_rows())
 
-    def replace_all(self, new: pa.Table) -> Changes:
-        """Take the whole result, and return the differences."""
-        changes = _changes(self.rows(), new)
-        self._rows = new
-        return changes
+    def oldest_offset(self) -> int | None:
+        """Return an offset before which the topic has no current row, or `None` if the result is empty."""
+        row = self._table.index.first_live()
+        return None if row is None else int(self._table.store.take(row_range(row, 1))["offset"][0].as_py())
 
-    def replace_groups(self, groups: pa.Array, new: pa.Table) -> Changes:
-        """Take the rows of some groups, and return the differences."""
-        is_replaced = pc.is_in(self._rows["group"], groups)
-        changes = _changes(self._rows.filter(is_replaced), new)
-        remaining = pc.if_else(is_replaced, null(pa.uint64()), self._rows["group"])
-        self._rows = pa.concat_tables([self._rows.set_column(2, _ENCODED.field("group"), remaining), new])
-        if remaining.null_count > len(remaining) // 2 or remaining.num_chunks > _MAX_CHUNKS:
-            self._rows = self.rows().combine_chunks()
-        return changes
+    def changes(self, new: pa.Table, groups: pa.Array | None = None) -> Changes:
+        """Compare encoded rows with the rows of these groups, or with all rows. Raises `InvalidKey`."""
+        table = self._table
+        replaced = table.live_rows() if groups is None else table.index.group_rows(groups)
+        old = table.store.take(replaced)
+        matches = table.index.find(new["key"])
+        positions = pc.index_in(matches, replaced)
+        if positions.null_count > matches.null_count:
+            # The key already belongs to a row in another group.
+            raise _duplicate(new["key"].filter(pc.and_(matches.is_valid(), positions.is_null()))[0])
+        is_changed = pc.not_equal(old["value"].take(positions), new["value"]).fill_null(TRUE)
+        deleted_keys = old["key"].slice(0, 0)
+        if len(matches) - matches.null_count < len(replaced):
+            deleted_keys = old["key"].filter(pc.invert(pc.is_in(replaced, matches)))
+        return Changes(is_changed, new.filter(is_changed), deleted_keys)
+
+    def delete(self, keys: Column) -> None:
+        """Remove the rows with these keys."""
+        self._table.delete(keys)
+
+    def upsert(self, new: pa.Table, first_offset: int) -> None:
+        """Add encoded rows that are written at or after an offset."""
+        rows = pa.Table.from_arrays([new["key"], new["value"], row_range(first_offset, new.num_rows)], schema=_KEPT)
+        self._table.upsert(rows, new["key"])
+
+    def assign_groups(self, new: pa.Table) -> None:
+        """Record the groups of the encoded rows that were just added."""
+        self._table.index.assign_groups(self._table.index.find(new["key"]), new["group"])
+
+    def regroup(self, whole: pa.Table) -> None:
+        """Replace the groups of all rows with those of an encoded full result."""
+        self._table.index.clear_groups()
+        if "group" in whole.column_names:
+            self.assign_groups(whole)
 
 
 def first_difference(in_parts: pa.Table, whole: pa.Table) -> str | None:
-    """Describe a row in which two encoded results differ by more than the order of a sum of floats explains."""
-    changes = _changes(in_parts, whole)
-    if len(changes.deleted_keys):
-        return f"the whole query has no row for the key {changes.deleted_keys[0].as_py().decode():.200}"
-    changed = whole.filter(changes.is_changed)
-    for old, new in zip(_old_values(in_parts, changed), changed["value"], strict=True):
-        right = new.as_py().decode()
-        if not old.is_valid:
-            return f"only the whole query has the row {right:.200}"
-        if not _is_close(json.loads(old.as_py()), json.loads(right)):
-            return f"the whole query has the row {right:.200}, and its group alone gives {old.as_py().decode():.200}"
+    """Describe a row in which two encoded results differ by more than floating-point rounding."""
+    extra_keys = in_parts["key"].filter(pc.invert(pc.is_in(in_parts["key"], combined(whole["key"]))))
+    if len(extra_keys):
+        return f"the whole query has no row for the key {extra_keys[0].as_py().decode():.200}"
+    partial_values = in_parts["value"].take(pc.index_in(whole["key"], combined(in_parts["key"])))
+    differs = pc.not_equal(partial_values, whole["value"]).fill_null(TRUE)
+    for partial, full in zip(partial_values.filter(differs), whole["value"].filter(differs), strict=True):
+        expected = full.as_py().decode()
+        if not partial.is_valid:
+            return f"only the whole query has the row {expected:.200}"
+        actual = partial.as_py().decode()
+        if not _is_close(json.loads(actual), json.loads(expected)):
+            return f"the whole query has the row {expected:.200}, while its group alone produces {actual:.200}"
     return None
 
 

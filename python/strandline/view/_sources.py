@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
-from strandline._sql.tables import quoted
 from strandline.errors import TopicAuthorizationFailedError
-from strandline.scan import Scan, _latest as latest, _reading as reading
+from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -48,6 +48,14 @@ class Source(ABC):
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
         """Return the records from the input's start on, and that start in milliseconds if it is a time."""
         return log, None
+
+    def snapshot(self, records: NativeScan) -> NativeScan:
+        """Return the records that a keyed input must read to find its current rows."""
+        return records
+
+    def order_by(self) -> str:
+        """Return the ORDER BY terms that `sql` applies to this input, if any."""
+        return ""
 
     @abstractmethod
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
@@ -107,7 +115,16 @@ class TopicSource(Source):
         return _from_offsets(log, *self._first_offsets), None
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
-        return latest.shaped(self.topic, records, **self._options)._native
+        scan = partial(latest.shaped, self.topic, records)
+        options = self._options
+        detected = scan(**options)
+        tolerates_errors = options.get("errors", "raise") != "raise"
+        if tolerates_errors and options["value_format"] == "auto" and detected.value_format in ("text", "binary"):
+            # One malformed value makes "auto" give up on fields, and a view has no argument for its input format.
+            value_format = formats.of_fields(scan, reads_all=True)
+            if value_format is not None:
+                return scan(**options | {"value_format": value_format})._native
+        return detected._native
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose the formats and the columns as `sql` does."""
@@ -204,16 +221,25 @@ class JobSource(Source):
         """Return the records up to the offsets of the job's state."""
         return self.found.records
 
+    def snapshot(self, records: NativeScan) -> NativeScan:
+        """Return the records from the oldest live row on."""
+        return self.found.live_records
+
+    def order_by(self) -> str:
+        """Return the order of the upstream view."""
+        return self._table.order_by()
+
     @property
     def has_other_columns(self) -> bool:
         """Whether the job's state has other columns than those that were chosen from."""
         table = self.found.table
-        return (table.schema, table.sql_types) != (self._table.schema, self._table.sql_types)
+        known = self._table
+        return (table.schema, table.sql_types, table.order) != (known.schema, known.sql_types, known.order)
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose among the columns of the job's state."""
         self._table = self.found.table
-        self._columns = self._table.columns(wanted)
+        self._columns = self._table.columns_for_query(wanted)
 
     def widen(self, records: NativeScan) -> None:
         """Do nothing, because the job has declared the types."""
@@ -228,4 +254,4 @@ class JobSource(Source):
 
     def select_list(self) -> str:
         """Return the expressions that give the chosen columns their types in SQL."""
-        return f"{self._table.select_list(self._columns)}, {quoted(PARTITION)}, {quoted(OFFSET)}"
+        return self._table.select_list(self._columns)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import warnings
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ from strandline._base.clock import monotonic
 from strandline._sql.tables import NotReady
 from strandline.view._live_query import LacksRecords, LiveQuery
 from strandline.view._pace import Pace
+from strandline.view._warnings import NumericColumns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,6 +28,7 @@ _EVERY = 1.0
 def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
     """Yield the first `limit` rows of the result whenever they have changed."""
     pace = Pace(_EVERY)
+    numeric_columns = NumericColumns({})
     shown = None
     with closing(LiveQuery(client, spec, [], time.sleep)) as query:
         while True:
@@ -33,6 +36,8 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(began):
                     query.update()
+                    for warning in numeric_columns.changes(query):
+                        warnings.warn(warning, stacklevel=1)
                     query_began = monotonic()
                     rows = query.whole().rows.slice(0, limit)
                     pace.note_step(began, monotonic(), monotonic() - query_began)

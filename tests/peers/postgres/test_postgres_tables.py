@@ -77,7 +77,7 @@ def test_a_plain_numeric_needs_a_cast_for_a_product_and_a_scale_for_a_long_fract
 def test_sql_and_views_say_that_a_reset_capture_has_no_tables(small: Case) -> None:
     query = f"SELECT sum(v) AS total FROM {small.name}.t"
     reason = f"capture '{small.name}' has no tables until it runs"
-    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="is no topic"):
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match=r"topic .* not found"):
         small.cluster.sql(f"FROM {small.name}.other")
     with small.cluster.view(f"{small.name}_total", query).start() as live:
         until("the view has a result", lambda: live.status().written == 1)

@@ -94,7 +94,7 @@ def test_a_keyword_gives_a_scan_a_topic_or_a_frame(cluster: sl.Cluster) -> None:
 
 def test_an_unknown_name_lists_similar_topics(cluster: sl.Cluster) -> None:
     for name, advice in [("ordrs", "did you mean orders"), ("latest.fees", '"shop.fees-v1"'), ("zz", "the topics are")]:
-        with pytest.raises(UnknownTopicOrPartitionError, match=f"table {name} is no topic: .*{advice}"):
+        with pytest.raises(UnknownTopicOrPartitionError, match=f'topic "{name.split(".")[-1]}" not found .*{advice}'):
             cluster.sql(f"FROM {name}")
     with pytest.raises(duckdb.BinderException, match=r'Candidate bindings: .*"amount"'):
         cluster.sql("SELECT amont FROM orders")
@@ -196,7 +196,7 @@ def test_the_command_writes_the_formats_of_scan(cluster: sl.Cluster) -> None:
     assert json.loads(line) == {"timestamp": "2026-01-01T00:00:01Z", "key": None, "amount": 11, "d": 1.5}
     stream = subprocess.check_output([sys.executable, "-m", "strandline", "sql", query, *at, "--format", "arrow"])
     assert pa.ipc.open_stream(stream).read_all()["amount"].to_pylist() == [10, 11, 12, 13]
-    assert command("sql", "FROM order_", *at, code=1) == "strandline: table order_ is no topic: did you mean orders?\n"
+    assert command("sql", "FROM order_", *at, code=1) == 'strandline: topic "order_" not found (did you mean orders?)\n'
 
 
 def test_the_commands_show_formats_to_a_person(cluster: sl.Cluster) -> None:

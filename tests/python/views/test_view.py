@@ -90,7 +90,7 @@ def test_a_start_writes_only_what_differs_from_the_topic(cluster: sl.Cluster, va
         (TOTALS, {}, "its result has 3 rows: give key="),
         ("SELECT 'x' AS k, amount FROM orders", {"key": "k"}, 'several rows of its result have the key {"k":"x"}'),
         (TOTALS, {"key": "custmer"}, "key is 'custmer', but the result has only the columns customer, total"),
-        ("SELECT amount, amount FROM orders", {"key": "amount"}, "two columns of one name"),
+        ("SELECT amount, amount FROM orders", {"key": "amount"}, "duplicate column names"),
         ("SELECT amont FROM orders", {}, 'Referenced column "amont" not found'),
         ("SELECT FROM WHERE", {}, "Parser Error"),
         ("FROM ordrs", {}, "did you mean orders"),

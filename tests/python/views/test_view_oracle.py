@@ -47,15 +47,23 @@ QUERIES: list[tuple[str, Any, Any]] = [
 ]
 
 
-def change(cluster: sl.Cluster, producer: sl.Producer, chance: random.Random, *, may_abort: bool = True) -> None:
+def change(
+    cluster: sl.Cluster,
+    producer: sl.Producer,
+    chance: random.Random,
+    *,
+    may_abort: bool = True,
+    with_customer: bool = True,
+) -> None:
     with suppress(CrashError), producer.transaction():
         for _ in range(chance.randrange(1, 12) if may_abort else 30):
             id = chance.randrange(25)
             customer = chance.choice([None, *"abcdefg"])
             order = {"id": id, "customer": customer, "amount": chance.randrange(50)}
             producer.send("orders", None if chance.random() < 0.25 else order, key=str(id))
-        customer = chance.choice("abcdefgh")
-        producer.send("customers", {"customer": customer, "region": chance.choice("NS")}, key=customer)
+        if with_customer:
+            customer = chance.choice("abcdefgh")
+            producer.send("customers", {"customer": customer, "region": chance.choice("NS")}, key=customer)
         producer.flush()
         if may_abort and chance.random() < 0.2:
             raise CrashError
@@ -94,6 +102,63 @@ def test_random_changes_with_aborts_and_crashes(
     view.run(until="latest")
     assert rows(cluster, "FROM views.v") == rows(cluster, query)
     assert view.run(until="latest").written == 0
+
+
+# The parts of a generated query: those that allow incremental refreshes, and those that prevent them.
+PARTS = {
+    "group": (
+        ["o.customer", "o.id % 4", "upper(o.customer) || (o.amount // 20)", "[o.id // 9]", "nullif(o.id % 3, 1) / 2"],
+        ["'all'", "unnest([o.id % 2, 7]) + 10 * o.id"],
+    ),
+    "source": (
+        [
+            "latest.orders o",
+            "orders o",
+            "latest.orders o JOIN latest.customers USING (customer)",
+            "latest.orders o LEFT JOIN latest.customers c ON c.customer = o.customer",
+            "latest.customers c RIGHT JOIN orders o USING (customer)",
+            "latest.orders o ANTI JOIN latest.customers USING (customer)",
+        ],
+        [
+            "latest.customers c LEFT JOIN latest.orders o USING (customer)",
+            "latest.orders o FULL JOIN latest.customers USING (customer)",
+            "latest.orders o JOIN latest.orders other ON other.id = o.amount",
+        ],
+    ),
+    "value": (
+        ["sum(o.amount)", "median(o.amount)", "count(DISTINCT o.id)", "list(o.id ORDER BY o.id)"],
+        ["sum(count(*)) OVER ()", "count(*) + (SELECT count(*) FROM orders)", "count(*) + floor(random())"],
+    ),
+    "shape": (
+        ["SELECT {}", "SELECT {} HAVING count(*) > 1", "SELECT {} ORDER BY v DESC"],
+        ["SELECT {} ORDER BY v, k LIMIT 2", "SELECT DISTINCT {}", "WITH totals AS (SELECT {}) FROM totals"],
+    ),
+}
+OBSTACLES = [(part, text) for part, (_, texts) in PARTS.items() for text in texts]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(2 * len(OBSTACLES) * TIMES))
+def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster, seed: int) -> None:
+    chance = random.Random(seed)
+    parts = {part: chance.choice(allowed) for part, (allowed, _) in PARTS.items()}
+    is_incremental = seed % 2 == 0
+    if not is_incremental:
+        part, text = OBSTACLES[seed // 2 % len(OBSTACLES)]
+        parts[part] = text
+    group_by = "o.id" if "unnest" in parts["group"] else chance.choice(["ALL", "1", "k"])
+    source = parts["source"] + (" WHERE o.id IS NOT NULL" if group_by == "o.id" else "")
+    query = parts["shape"].format(f"{parts['group']} AS k, {parts['value']} AS v FROM {source} GROUP BY {group_by}")
+    cluster.create_topic("orders", num_partitions=2)
+    with cluster.producer(transactional_id="shop", linger_ms=0) as producer:
+        change(cluster, producer, chance, may_abort=False)
+        with stepped(cluster.view("v", query, key="k")) as view:
+            view.step()
+            for with_customer in (False, True, False):
+                change(cluster, producer, chance, with_customer=with_customer)
+                view.checked_step()
+            assert view.status.mode == ("incremental" if is_incremental else "full"), query
+            assert (view.status.incremental_refreshes >= 2) == is_incremental, query
 
 
 TPCH = """

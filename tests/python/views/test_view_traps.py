@@ -107,7 +107,7 @@ def test_a_late_record_corrects_its_hour(cluster: sl.Cluster) -> None:
 
 def test_a_view_waits_for_a_missing_topic_and_for_its_first_record(cluster: sl.Cluster) -> None:
     with cluster.view("v", TOTALS, key="customer").start() as live:
-        assert "table latest.orders is no topic" in str(live.status().waits_for)
+        assert 'topic "orders" not found' in str(live.status().waits_for)
         cluster.create_topic("orders")
         until("it waits for a record", lambda: live.status().waits_for == "the first record of topic orders")
         put(cluster, "orders", {1: order("a", 5)})

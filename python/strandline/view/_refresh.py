@@ -1,0 +1,191 @@
+"""Computes the rows that a refresh replaces: the whole result, or only the groups that have changed."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import integer
+from strandline.view import _grouping as grouping
+from strandline.view._functions import unstable_calls
+from strandline.view._ordering import Ordering, ordering_of
+
+if TYPE_CHECKING:
+    from strandline.view._grouping import Grouping
+    from strandline.view._live_query import LiveQuery
+    from strandline.view._results import Result
+
+# A full refresh is cheaper than gathering more than this share of an input, unless that is only a few rows.
+_MAX_SHARE = 0.25
+_FEW_ROWS = 10_000
+# Gathered rows are held in memory.
+_MAX_ROWS = 2_000_000
+
+
+class Refresher:
+    """Plans and runs the refreshes of one query."""
+
+    def __init__(self, query: LiveQuery, obstacle: str | None) -> None:
+        """Prepare a query whose inputs are not loaded yet. An `obstacle` is a reason not to derive groups."""
+        self._query = query
+        self._result_slot = query.database.new_slot()
+        self.calls = unstable_calls(query.spec.text)
+        self.grouping: Grouping | None = None
+        self.ordering = Ordering([])
+        # The result columns and the input loads on which the plan is based.
+        self._columns: list[list[str]] = []
+        self._load_count = 0
+        self._obstacle = obstacle or grouping.obstacle(query.read, self.calls, query.table_names)
+        candidates = {} if self._obstacle else grouping.candidates(query.read.trees[0])
+        for name, query_input in query.inputs.items():
+            query_input.may_be_grouped = bool(query.by) or name in candidates
+
+    @property
+    def mode(self) -> Literal["incremental", "full"]:
+        """How the view is refreshed."""
+        return "full" if self.grouping is None else "incremental"
+
+    @property
+    def reason(self) -> str:
+        """Why the view has its mode."""
+        if self.grouping is None:
+            return self._obstacle or (
+                "no GROUP BY column in the result is computed from one input that occurs once "
+                "and is not on the nullable side of a join"
+            )
+        origin = "by=" if self._query.by else "GROUP BY"
+        reason = f"{origin} splits {self.grouped_inputs()} into independent groups"
+        others = [".".join(name) for name in self._query.inputs if name not in self.grouping.inputs]
+        return f"{reason}; a change in {' or '.join(others)} triggers a full refresh" if others else reason
+
+    def grouped_inputs(self) -> str:
+        """Describe the grouped inputs and their grouping columns."""
+        assert self.grouping is not None
+        columns = ", ".join(self.grouping.columns)
+        return ", ".join(f"{'.'.join(name)} ({columns})" for name in self.grouping.inputs)
+
+    def disable(self, obstacle: str) -> None:
+        """Stop deriving groups."""
+        self._obstacle = obstacle
+        self._use(None)
+        for query_input in self._query.inputs.values():
+            query_input.may_be_grouped = False
+
+    def suggested_key(self) -> list[str]:
+        """Return the GROUP BY columns of the last full result."""
+        trees = self._query.read.trees
+        if len(trees) != 1 or trees[0]["type"] != "SELECT_NODE":
+            return []
+        return self._deriver().group_by_columns()
+
+    def _deriver(self) -> grouping.Deriver:
+        query = self._query
+        return grouping.Deriver(
+            query.database.connection, query.read.trees[0], query.spec.params, _types(self._columns)
+        )
+
+    def plan(self, result: Result) -> None:
+        """Choose the order and the groups after a full result, unless the previous plan still applies."""
+        query = self._query
+        if (result.columns, query.load_count) == (self._columns, self._load_count):
+            return
+        self._columns = result.columns
+        self._load_count = query.load_count
+        self.ordering = ordering_of(query.database.connection, query.spec.text, query.read, result.rows.column_names)
+        self._use(self._declared(result) if query.by else self._derived())
+
+    def _declared(self, result: Result) -> Grouping:
+        columns = {name: query_input.schema.names for name, query_input in self._query.inputs.items()}
+        return grouping.declared(self._query.by, _types(result.columns), columns)
+
+    def _derived(self) -> Grouping | None:
+        """Return the groups of the largest input that defines any, shared with inputs that are joined on them."""
+        inputs = self._query.inputs
+        chosen = None
+        for name in sorted(inputs, key=lambda name: -len(inputs[name].rows.index)):
+            derived = self._deriver().grouping(name) if inputs[name].rows.can_gather else None
+            if chosen is None:
+                chosen = derived
+            elif derived is not None and derived.columns == chosen.columns:
+                chosen.inputs.update(derived.inputs)
+        return chosen
+
+    def _use(self, chosen: Grouping | None) -> None:
+        self.grouping = chosen
+        for name, query_input in self._query.inputs.items():
+            query_input.rows.group_by(None if chosen is None else chosen.inputs.get(name))
+
+    def with_groups(self, result: Result) -> Result:
+        """Add the group of each row to a result."""
+        if self.grouping is None:
+            return result
+        self._result_slot.set(result.rows.select(self.grouping.columns))
+        groups = self._query.database.fetch(f"SELECT {self.grouping.result_hash} FROM {self._result_slot.name}")
+        return result._replace(groups=groups[0])
+
+    def take_touched_groups(self) -> pa.Array:
+        """Index the new input rows, and return the groups that have changed since the last call."""
+        names = () if self.grouping is None else self.grouping.inputs
+        touched = [self._query.inputs[name].rows.take_touched_groups() for name in names]
+        return pc.unique(pa.chunked_array(touched, pa.uint64()))
+
+    def changed_groups(self) -> tuple[pa.Array, Result] | None:
+        """Return the groups that the last update changed and their new rows, or `None` to ask for a full refresh."""
+        query = self._query
+        if self.grouping is None or query.load_count != self._load_count:
+            return None
+        grouped = self.grouping.inputs
+        if any(query.inputs[name].has_changed for name in query.inputs.keys() - grouped.keys()):
+            return None
+        groups = self.take_touched_groups()
+        for name in grouped:
+            index = query.inputs[name].rows.index
+            if index.count_group_rows(groups) > min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index))):
+                return None
+        result = query.run_on_groups(grouped, groups)
+        if result.columns != self._columns:
+            # The columns of a PIVOT depend on its rows.
+            return None
+        result = self.with_groups(result)
+        is_affected = pc.is_in(result.groups, groups)
+        if pc.all(is_affected, min_count=0).as_py():
+            return groups, result
+        if not query.by:
+            raise ValueError("the query returned a row outside the changed groups")
+        # An input without the `by` columns is read in full, so it can contribute rows to other groups.
+        return groups, result.filter(is_affected)
+
+    def whole_and_halves(self) -> tuple[Result, list[Result]]:
+        """Run the query on all rows, and on each half of the groups of `by`. All three runs see the same `now()`.
+
+        No halves are returned if they have other columns, because such a result always leads to a full refresh.
+        """
+        query = self._query
+
+        def run() -> tuple[Result, list[Result], int]:
+            whole = query.run()
+            declared = self._declared(whole)
+            middle = self._middle_group(declared)
+            conditions = [f"{declared.result_hash} {operator} {middle}" for operator in ("<=", ">")]
+            return whole, [query.run_where(declared.inputs, condition) for condition in conditions], middle
+
+        whole, halves, middle = query.on_all_rows(run)
+        self.plan(whole)
+        if any(half.columns != whole.columns for half in halves):
+            return whole, []
+        lower, upper = map(self.with_groups, halves)
+        bound = integer(middle - 2**64 if middle >= 2**63 else middle).cast(pa.uint64(), safe=False)
+        return whole, [lower.filter(pc.less_equal(lower.groups, bound)), upper.filter(pc.greater(upper.groups, bound))]
+
+    def _middle_group(self, declared: Grouping) -> int:
+        """Return a hash with groups on both sides, if there are at least two groups."""
+        tables = [self._query.inputs[name].rows.table_sql for name in declared.inputs]
+        groups = " UNION ALL ".join(f"SELECT {declared.result_hash} FROM ({table})" for table in tables)
+        ends = self._query.database.fetch(f"SELECT min(hash), max(hash) FROM ({groups}) AS groups(hash)")
+        return sum(column[0].as_py() or 0 for column in ends.columns) // 2
+
+
+def _types(columns: list[list[str]]) -> dict[str, str]:
+    return {column[0]: column[1] for column in columns}

@@ -1,0 +1,257 @@
+"""The refresh loop of a view: it polls the inputs, refreshes the result, and commits the differences."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+import duckdb
+import pyarrow as pa
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs.registry import by_topic
+from strandline._sql.tables import NotReady
+from strandline.view import _results as results, _warnings as view_warnings
+from strandline.view._live_query import LacksRecords
+from strandline.view._output import ResultTopic
+from strandline.view._pace import Pace
+from strandline.view._refresh import Refresher
+
+if TYPE_CHECKING:
+    from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.log import StateLog
+    from strandline._sql.view_tables import ViewState
+    from strandline.view._live_query import LiveQuery
+    from strandline.view._results import Changes, Result
+    from strandline.view._runner import ViewRunner
+
+LOG = logging.getLogger("strandline")
+# How often a view verifies that it still owns its topics, in seconds.
+_CHORES = 1.0
+
+
+class Steps:
+    """The refreshes of one producer. Discard it after any failure, because its memory may be ahead of the topic."""
+
+    def __init__(self, runner: ViewRunner, log: StateLog[ViewState], query: LiveQuery) -> None:
+        """Save the run's ID, which stops any other run, and load the stored result."""
+        self._runner = runner
+        self._spec = runner.spec
+        self._log = log
+        self._query = query
+        self._refresher = Refresher(query, runner.fallback_reason)
+        self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
+        self._chores_at = monotonic()
+        # Whether the next refresh must be a full one, and whether it must wait for new records.
+        self._is_first = True
+        self._lacks_records = False
+        self._state: ViewState = runner.ownership.load(log) or {}
+        self._state["run"] = runner.id
+        self._numeric_columns = view_warnings.NumericColumns(self._state.get("numeric_inputs", {}))
+        log.commit(self._state)
+        log.settle_all()
+        runner.note_id_saved()
+        self._load_topic()
+
+    def _load_topic(self) -> None:
+        self._output = ResultTopic(self._spec, self._log)
+        if self._output.lineage.has_failed_over(self._state.get("id")):
+            self._runner.warn_of_failover(self._spec.name)
+        self._is_first = True
+
+    def run(self, arrivals: Arrivals) -> None:
+        """Refresh until the run is stopped or reaches `until`."""
+        runner = self._runner
+        while True:
+            try:
+                self.take()
+                runner.note_success()
+            except LacksRecords as missing:
+                self._lacks_records = True
+                self._show_wait(str(missing))
+            except NotReady as error:
+                if runner.until is not None:
+                    raise errors.JobError(f"{runner.title} cannot run: {error}") from error
+                self._show_wait(f"an input: {error}")
+            if not runner.begun.is_set() or runner.until is not None:
+                self.settle()
+            runner.note_begun()
+            if runner.until is not None:
+                return
+            if seconds := self._pace.rest(monotonic()):
+                runner.pause(seconds)
+            else:
+                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
+            self._do_chores()
+
+    def settle(self) -> None:
+        """Wait until readers can see the last commit."""
+        self._log.settle_all()
+
+    def _show_wait(self, reason: str) -> None:
+        self._runner.show_wait(reason)
+        self._is_first = True
+
+    def _do_chores(self) -> None:
+        self._log.heartbeat()
+        if monotonic() >= self._chores_at + _CHORES:
+            self._runner.ownership.check()
+            self._check_topic()
+            self._chores_at = monotonic()
+
+    def _check_topic(self) -> None:
+        if self._output.was_deleted():
+            self._load_topic()
+
+    def take(self) -> None:
+        """Refresh the result, and verify it, if either is due."""
+        began = monotonic()
+        has_news = self._query.poll()
+        if has_news:
+            self._check_topic()
+        is_full = self._is_first or self._pace.is_whole_due(began)
+        if has_news or (is_full and not self._lacks_records):
+            self._lacks_records = False
+            self._refresh(began, is_full=is_full)
+        if self._pace.is_check_due(monotonic()) and not self._is_first:
+            self.check()
+
+    def _refresh(self, began: float, *, is_full: bool) -> None:
+        self._query.update()
+        for warning in self._numeric_columns.changes(self._query):
+            LOG.warning("%s: %s", self._runner.title, warning)
+        if not is_full and self._refresh_groups():
+            self._pace.note_step(began, monotonic(), None)
+            return
+        query_began = monotonic()
+        result = self._checked_whole() if self._is_first and self._spec.by else self._query.whole()
+        duration = monotonic() - query_began
+        self._write_whole(result)
+        self._pace.note_step(began, monotonic(), duration)
+        if not self._spec.by:
+            # A full refresh leaves nothing to verify, and shows how long a check would take.
+            self._pace.note_check(query_began, monotonic())
+
+    def _refresh_groups(self) -> bool:
+        """Refresh the changed groups. Return `False` if a full refresh is needed instead."""
+        try:
+            refreshed = self._refresher.changed_groups()
+            if refreshed is None:
+                return False
+            groups, result = refreshed
+            changes = self._output.kept.changes(results.encoded(result, self._spec.key), groups)
+        except (duckdb.Error, ValueError, pa.ArrowException) as error:
+            self._runner.pause(0)
+            if self._spec.by:
+                raise
+            # If the full query fails too, its error is the one to report.
+            self._encoded(self._query.whole())
+            self._fall_back("an incremental refresh failed", error)
+            return False
+        self._output.write(result, changes)
+        self._output.kept.assign_groups(changes.upserts)
+        self._commit(result, changes, "incremental_refreshes")
+        return True
+
+    def _fall_back(self, reason: str, detail: object) -> None:
+        """Use full refreshes for the rest of the run, because an optimization must never stop a view."""
+        LOG.warning("%s switches to full refreshes, because %s: %s", self._runner.title, reason, detail)
+        self._runner.fallback_reason = reason
+        self._refresher.disable(reason)
+
+    def _write_whole(self, result: Result) -> None:
+        try:
+            self._refresher.plan(result)
+            if self._runner.until is None:
+                self._refresher.take_touched_groups()
+                result = self._refresher.with_groups(result)
+        except duckdb.Error as error:
+            self._runner.pause(0)
+            if self._spec.by:
+                raise
+            self._fall_back("its groups could not be computed", error)
+        encoded = self._encoded(result)
+        self._output.decode(self._state, result)
+        changes = self._output.kept.changes(encoded)
+        self._output.write(result, changes)
+        self._output.kept.regroup(encoded)
+        self._commit(result, changes, "full_refreshes")
+        self._is_first = False
+
+    def _encoded(self, result: Result) -> pa.Table:
+        try:
+            return results.encoded(result, self._spec.key)
+        except results.InvalidKey as error:
+            columns = self._refresher.suggested_key()
+            if not columns or set(map(str.lower, columns)) <= set(map(str.lower, self._spec.key)):
+                raise
+            key = columns[0] if len(columns) == 1 else columns
+            raise ValueError(f"{error}, such as the GROUP BY columns: key={key!r}") from None
+
+    def _checked_whole(self) -> Result:
+        """Return the full result, after verifying `by` against the results for two halves of the groups."""
+        began = monotonic()
+        whole, halves = self._refresher.whole_and_halves()
+        encoded = self._encoded(whole)
+        if halves:
+            in_parts = pa.concat_tables(map(self._encoded, halves))
+            if (difference := results.first_difference(in_parts, encoded)) is not None:
+                raise self._wrong_declaration(difference)
+        self._pace.note_check(began, monotonic())
+        return whole
+
+    def check(self) -> None:
+        """Compare the incrementally maintained result with the full query, and correct it if they differ."""
+        if self._spec.by and self._spec.every is not None:
+            # The query may depend on the time, which has advanced since the last refresh.
+            self._checked_whole()
+            return
+        began = monotonic()
+        whole = self._query.whole()
+        if (difference := results.first_difference(self._output.kept.rows(), self._encoded(whole))) is not None:
+            if not self._spec.by:
+                self._fall_back("an incremental refresh disagreed with the full query", difference)
+            self._write_whole(whole)
+            if self._spec.by:
+                self.settle()
+                raise self._wrong_declaration(difference)
+        self._pace.note_check(began, monotonic())
+
+    def _wrong_declaration(self, difference: str) -> ValueError:
+        return ValueError(
+            f"by={', '.join(self._spec.by)!r} declares that each group depends only on its own input rows, "
+            f"but {difference}. It applies to {self._refresher.grouped_inputs()}. If one of those columns means "
+            "something else, give the result's column an alias that only the intended inputs have, such as "
+            "c.id AS customer_id with key='customer_id' and by='customer_id'. Omit by= if groups depend on each "
+            "other, or pass every= if the query depends on the current time"
+        )
+
+    def _commit(self, result: Result, changes: Changes, counter: str) -> None:
+        """Commit the open transaction with a new checkpoint, and increment a counter of the status."""
+        runner = self._runner
+        refresher = self._refresher
+        for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):
+            runner.log_once(kind, warning)
+        if runner.status.mode_reason != refresher.reason:
+            runner.report(mode=refresher.mode, mode_reason=refresher.reason)
+            runner.publisher.note_change()
+        offsets = self._query.read_ends()
+        self._state = {
+            **self._output.location(),
+            "run": runner.id,
+            "columns": result.columns,
+            "key": [results.column_of(result.rows.column_names, name, "key") for name in self._spec.key],
+            "order": list(refresher.ordering.keys),
+            "value_format": self._spec.value_format,
+            "offsets": by_topic(offsets),
+            "numeric_inputs": self._numeric_columns.by_input,
+            "mode": refresher.mode,
+            "mode_reason": refresher.reason,
+        }
+        local_offsets = {key: offset for key, offset in offsets.items() if key[0] in self._query.known_topics}
+        self._log.commit(self._state, local_offsets)
+        runner.checkpoint = self._state
+        runner.report(lag=0, waits_for=None)
+        written = changes.upserts.num_rows + len(changes.deleted_keys)
+        runner.count(read=self._query.take_read_count(), written=written, **{counter: 1})

@@ -1,0 +1,85 @@
+"""Detects the situations in which a view keeps running, but its result is probably not what the user intended."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from strandline.view._sources import OFFSET, PARTITION, TopicSource
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from strandline.view._live_query import LiveQuery
+    from strandline.view._refresh import Refresher
+    from strandline.view._specs import ViewSpec
+
+_TEXT_TYPES = (pa.string(), pa.large_string(), pa.string_view())
+
+
+def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Iterator[tuple[str, str]]:
+    """Yield the kind and text of each warning that applies. The text follows the view's name."""
+    for topic, partition, first in query.lost_offsets():
+        loss = f"lacks the records of {topic}-{partition} before offset {first}, which were deleted"
+        advice = "a view reflects only retained records. For an all-time total, use a pipeline with sl.state"
+        yield "retention", f"{loss}: {advice}"
+    clock = refresher.calls.clock
+    if spec.query.has_sliding_start and not all(query_input.source.is_keyed for query_input in query.inputs.values()):
+        clock = f"start={spec.query.start!r}"
+    if clock is not None and spec.every is None:
+        problem = f"depends on the current time through {clock}, but is refreshed only when records arrive"
+        yield "clock", f'{problem}: pass an interval such as every="10s"'
+    if (lost := refresher.ordering.lost) is not None:
+        problem = f"does not keep the order of ORDER BY {lost}, which is not a plain column of the result"
+        yield "order", f"{problem}: select that value as a column, or sort when you read the view"
+
+
+class NumericColumns:
+    """Detects input columns that change from numeric to text, which changes the meaning of `max` and `<`."""
+
+    def __init__(self, saved: dict[str, list[str]]) -> None:
+        """Start from the numeric columns of each input as of the last checkpoint."""
+        self.by_input = saved
+        self._load_count = 0
+
+    def changes(self, query: LiveQuery) -> list[str]:
+        """Return a warning for each column that has become text since the last call."""
+        if query.load_count == self._load_count:
+            return []
+        self._load_count = query.load_count
+        used = query.read.columns
+        previous = self.by_input
+        self.by_input = {}
+        warnings = []
+        for name, query_input in query.inputs.items():
+            table = ".".join(name)
+            fields = [field for field in query_input.schema if used is None or field.name.lower() in used]
+            types = dict(_leaves(field for field in fields if field.name not in (PARTITION, OFFSET)))
+            self.by_input[table] = [path for path, kind in types.items() if _is_numeric(kind)]
+            for path in previous.get(table, ()):
+                if path in types and types[path] in _TEXT_TYPES:
+                    warnings.append(_became_text(table, path, is_topic=isinstance(query_input.source, TopicSource)))
+        return warnings
+
+
+def _became_text(table: str, column: str, *, is_topic: bool) -> str:
+    problem = f"column {json.dumps(column)} of {table} changed from numeric to text, so it is compared alphabetically"
+    advice = "convert it with TRY_CAST(... AS DOUBLE) in the query"
+    if is_topic:
+        advice += ', or declare the fields with schema= and pass errors="null"'
+    return f"{problem}: {advice}"
+
+
+def _leaves(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[tuple[str, pa.DataType]]:
+    for field in fields:
+        kind = getattr(field.type, "storage_type", field.type)
+        if kind.num_fields:
+            yield from _leaves(map(kind.field, range(kind.num_fields)), f"{prefix}{field.name}.")
+        else:
+            yield prefix + field.name, kind
+
+
+def _is_numeric(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_decimal(kind))

@@ -1,0 +1,160 @@
+"""A view behaves like its query: its order, its read options, its warnings, and the cost of reading it."""
+
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._sql import job_tables
+from support.views import put, rows, stepped
+
+TOTALS = "SELECT shop, sum(amount) AS total FROM latest.sales s GROUP BY ALL"
+
+
+@pytest.fixture(autouse=True)
+def sales(cluster: sl.Cluster) -> None:
+    amounts = {"east": 50, "north": 90, None: 70, "west": 10}
+    put(cluster, "sales", {shop: {"shop": shop, "amount": amount} for shop, amount in amounts.items()})
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        f"{TOTALS} ORDER BY Total DESC LIMIT 3",
+        f"CREATE MACRO one() AS 1; {TOTALS} ORDER BY SUM(s.amount) DESC",
+        f"{TOTALS} ORDER BY 1 DESC NULLS FIRST",
+        f"{TOTALS} ORDER BY ALL",
+        f"{TOTALS} UNION ALL SELECT 'south', 60 ORDER BY total DESC",
+        "SELECT * EXCLUDE (timestamp) FROM latest.sales s ORDER BY s.amount DESC",
+        "PIVOT latest.sales ON partition USING sum(amount) GROUP BY shop ORDER BY shop DESC;",
+    ],
+)
+def test_readers_get_the_order_of_the_query(cluster: sl.Cluster, query: str, caplog: pytest.LogCaptureFixture) -> None:
+    view = cluster.view("v", query, key="shop")
+    with stepped(view) as run:
+        run.step()
+        put(cluster, "sales", {"north": {"shop": "north", "amount": 91}})
+        run.step()
+    expected = cluster.sql(query).pl()["shop"].to_list()
+    assert view.to_polars()["shop"].to_list() == expected
+    assert cluster.sql("SELECT shop FROM views.v LIMIT 2").pl()["shop"].to_list() == expected[:2]
+    assert "ORDER BY" not in caplog.text
+
+
+def test_a_downstream_view_sees_the_order_and_its_changes(cluster: sl.Cluster) -> None:
+    cluster.view("v", f"{TOTALS} ORDER BY total DESC", key="shop").run(until="latest")
+    with stepped(cluster.view("leader", "SELECT shop FROM views.v LIMIT 1")) as leader:
+        assert leader.step() == [({}, {"shop": "north"})]
+        assert cluster.view("v", f"{TOTALS} ORDER BY total", key="shop").run(until="latest").written == 0
+        assert leader.step() == [({}, {"shop": "west"})]
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "warning", "count"),
+    [
+        (f"{TOTALS} ORDER BY max(amount)", {}, "does not keep the order of ORDER BY max(amount)", 1),
+        ("SELECT shop FROM sales WHERE timestamp > ago(INTERVAL 1 DAY)", {}, "current time through ago()", 1),
+        ("SELECT shop FROM sales WHERE timestamp < now()", {"every": "1h"}, "current time", 0),
+        ("SELECT shop FROM sales", {"start": "1h"}, "current time through start='1h'", 1),
+        ("SELECT shop, 'now()' AS today FROM sales", {"start": "2020-01-01"}, "current time", 0),
+    ],
+)
+def test_warnings_about_the_query_are_logged_once(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, query: str, options: Any, warning: str, count: int
+) -> None:
+    with stepped(cluster.view("v", query, key="shop", **options)) as view:
+        view.step()
+        put(cluster, "sales", {"south": {"shop": "south", "amount": 1}})
+        view.step()
+    assert caplog.text.count(warning) == count
+
+
+def test_a_column_that_becomes_text_is_reported_and_the_advice_works(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    query = "SELECT max(amount) AS top FROM sales"
+    warning = 'column "amount" of sales changed from numeric to text'
+    restarted = cluster.view("restarted", query)
+    restarted.run(until="latest")
+    with stepped(cluster.view("running", query)) as running:
+        running.step()
+        put(cluster, "sales", {"south": {"shop": "south", "amount": "NA"}})
+        running.checked_step()
+    assert f"'running': {warning}" in caplog.text
+    restarted.run(until="latest")
+    assert f"'restarted': {warning}" in caplog.text
+    fixed = cluster.view("running", query, schema={"amount": "int64"}, errors="null")
+    fixed.run(until="latest")
+    assert fixed.to_pandas()["top"].to_list() == [90]
+
+
+@pytest.mark.parametrize("value_format", ["json", "avro"])
+def test_errors_null_tolerates_malformed_records(cluster: sl.Cluster, value_format: Any) -> None:
+    put(cluster, "sales", {"probe": "ping"})
+    view = cluster.view("v", "SELECT sum(amount) AS total FROM sales", errors="null", value_format=value_format)
+    with stepped(view) as run:
+        run.step()
+        put(cluster, "sales", {"probe": b"\xff", "south": {"amount": 1}})
+        run.step()
+    assert rows(cluster, "FROM views.v") == [(221,)]
+    assert cluster.topic("v").scan(value_format="auto").value_format == ("json" if value_format == "json" else "schema")
+
+
+def test_read_options_apply_and_tables_can_have_their_names(cluster: sl.Cluster) -> None:
+    cluster.create_topic("split", num_partitions=2)
+    for partition in (0, 1):
+        put(cluster, "split", {partition: {"n": partition + 5}}, partition=partition)
+    tables: Any = {"errors": cluster.topic("split"), "params": pa.table({"rate": [2]})}
+    options: Any = {"partitions": [1], "columns": {"id": "key", "m": "n"}, "key_format": "binary"}
+    cluster.view("v", "SELECT id, m * rate FROM errors, params", **options, **tables).run(until="latest")
+    assert rows(cluster, "FROM views.v") == [(b"1", 12)]
+
+
+def test_the_plain_name_of_a_view_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    cluster.view("v", TOTALS, key="shop").run(until="latest")
+    put(cluster, "sales-state", {1: "open"})
+    cluster.sql("FROM views.v, latest.v AS last, sales, changes", changes=cluster.topic("v"))
+    assert "changelog" not in caplog.text
+    assert rows(cluster, "SELECT count(*) FROM V") == [(4,)]
+    assert "query views.v for the current rows" in caplog.text
+
+
+def test_a_read_starts_at_the_oldest_live_row(cluster: sl.Cluster) -> None:
+    def scanned_records() -> int:
+        return job_tables.find(cluster, [("views", "v")], cluster.topics())["views", "v"].live_records.count()
+
+    view = cluster.view("v", TOTALS, key="shop")
+    with stepped(view) as run:
+        for amount in range(5):
+            put(cluster, "sales", {shop: {"shop": shop, "amount": amount} for shop in ("east", "north", None)})
+            run.checked_step()
+        assert scanned_records() > 12
+        put(cluster, "sales", {"west": None})
+        run.checked_step()
+        assert scanned_records() == 4
+    assert view.run(until="latest").written == 0
+    assert scanned_records() == 4
+
+
+def test_the_display_is_ordered_counts_all_rows_and_rounds_floats(cluster: sl.Cluster) -> None:
+    query = "SELECT n, 0.1::DOUBLE * 3, 1234567.891::DOUBLE FROM range(1200) numbers(n) ORDER BY n DESC"
+    with cluster.view("v", query, key="n").start() as live:
+        page = live._repr_html_()
+    assert "</th></tr><tr><td>1199</td><td>0.3</td><td>1234567.89</td>" in page
+    assert "First 10 of 1,200 rows" in page
+
+
+def test_reset_stops_the_view_and_clear_deletes_its_rows(cluster: sl.Cluster) -> None:
+    view = cluster.view("v", TOTALS, key="shop")
+    live = view.start()
+    view.reset()
+    assert not live.running
+    assert view.status().lag == 4
+    assert view.run(until="latest").written == 0
+    view.reset(clear=True)
+    assert rows(cluster, "FROM views.v") == []
+    assert cluster.topic("v").latest().count() == 0
+    assert view.run(until="latest").written == 4
+    with pytest.raises(sl.JobError, match="no view has written"):
+        cluster.view("sales", "SELECT 1").reset(clear=True)
