@@ -1,9 +1,10 @@
-"""What a view costs, beside Pathway on the same topic. Prints a table.
+"""Measures a materialized view beside Pathway on the same topic, and prints a table.
 
 views.py [--rows COUNT] [--runs COUNT] [--pathway PYTHON] [--write]
 
-PYTHON is the interpreter of an environment with `pathway`. The topic has orders by id, and a tenth as many customers.
-The result is the sum and the maximum of each customer's current orders. Each job runs in a process of its own.
+PYTHON is the interpreter of an environment with `pathway`. The topic contains orders keyed by ID, and the result is the
+sum and maximum of each customer's current orders. There are ten orders per customer, or only 16 customers, in which
+case 1,000 changes touch every group and force a full refresh. Each job runs in its own process.
 """
 
 import argparse
@@ -20,17 +21,22 @@ from typing import Any
 QUERY = "SELECT customer, sum(amount) AS total, max(amount) AS top FROM latest.{} GROUP BY ALL"
 CHANGES = 1_000
 STEPS = 20
-TITLES = {"by": "view with `by`", "whole": "view without `by`", "pathway": "Pathway"}
+TITLES = {"view": "Strandline", "pathway": "Pathway"}
+FEW_GROUPS = 16
 
 
-def view(job: str, bootstrap: str, topic: str, name: str) -> None:
+def view(_job: str, bootstrap: str, topic: str, name: str) -> None:
     import strandline as sl
 
-    sl.connect(bootstrap).view(name, QUERY.format(topic), key="customer", by="customer" if job == "by" else None).run()
+    sl.connect(bootstrap).view(name, QUERY.format(topic), key="customer").run()
 
 
 def pathway(_job: str, bootstrap: str, topic: str, name: str) -> None:
     import pathway as pw
+
+    # Pathway exports telemetry only if it has a license key or a monitoring server.
+    pw.set_license_key(None)
+    pw.set_monitoring_config(server_endpoint=None)
 
     class Order(pw.Schema):
         number: int
@@ -47,18 +53,18 @@ def pathway(_job: str, bootstrap: str, topic: str, name: str) -> None:
     pw.run(monitoring_level=pw.MonitoringLevel.NONE)
 
 
-def fill(_job: str, bootstrap: str, topic: str, rows: str) -> None:
+def fill(_job: str, bootstrap: str, topic: str, size: str) -> None:
     """Create a topic of orders. This has a process of its own, because a child's memory begins at its parent's."""
     import polars as pl
 
     import strandline as sl
 
-    count = int(rows)
+    count, groups = map(int, size.split("-"))
     with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
         client.create_topic(topic, num_partitions=4)
         for first in range(0, count, 1_000_000):
             number = pl.int_range(first, min(count, first + 1_000_000))
-            customer = pl.format("c{}", number.hash() % (count // 10))
+            customer = pl.format("c{}", number.hash() % groups)
             orders = pl.select(number=number, customer=customer, amount=number % 1000)
             producer.send_table(topic, orders, key="number", key_format="text", keep=True)
 
@@ -66,29 +72,29 @@ def fill(_job: str, bootstrap: str, topic: str, rows: str) -> None:
 class Follower:
     """Changes orders, and waits until the result of a job has the change."""
 
-    def __init__(self, cluster: Any, topic: str, name: str, count: int) -> None:
+    def __init__(self, cluster: Any, topic: str, name: str, count: int, groups: int) -> None:
         self.producer = cluster.producer(linger_ms=0)
         self.topic = topic
         self.result = cluster.create_topic(name, cleanup_policy="compact" if "pathway" not in name else "delete")
         self.count = count
+        self.groups = groups
         self.read = 0
         # The marks of two jobs must not be the same order: Pathway may keep the earlier one.
         self.chance = random.Random(name)
-        self.marks = (f"{name}-mark{number}" for number in itertools.count())
 
     def change(self, count: int) -> None:
         for number in self.chance.sample(range(self.count), count):
-            order = {"number": number, "customer": f"c{self.chance.randrange(self.count // 10)}", "amount": 1}
+            order = {"number": number, "customer": f"c{self.chance.randrange(self.groups)}", "amount": 1}
             self.producer.send(self.topic, order, key=str(number))
 
     def send_marks(self, partitions: range) -> set[bytes]:
-        """Send an order of a new customer to each partition, and return these customers."""
+        """Send each partition an order that sets a new maximum for an existing customer. Return the amounts."""
         marks = set()
         for partition in partitions:
             number = self.chance.randrange(2**40, 2**50)
-            order = {"number": number, "customer": next(self.marks), "amount": 1}
+            order = {"number": number, "customer": f"c{partition}", "amount": time.time_ns() // 1000}
             self.producer.send(self.topic, order, key=str(number), partition=partition)
-            marks.add(f'"{order["customer"]}"'.encode())
+            marks.add(str(order["amount"]).encode())
         self.producer.flush()
         return marks
 
@@ -102,11 +108,11 @@ class Follower:
             time.sleep(0.005)
 
 
-def measure(cluster: Any, python: str, job: str, topic: str, name: str, count: int) -> dict[str, float]:
+def measure(cluster: Any, python: str, job: str, topic: str, name: str, count: int, groups: int) -> dict[str, float]:
     """Return the figures of one run."""
     from process import cpu_seconds
 
-    follower = Follower(cluster, topic, name, count)
+    follower = Follower(cluster, topic, name, count, groups)
 
     def seconds_of(work: Callable[[], set[bytes]]) -> float:
         began = time.monotonic()
@@ -142,36 +148,30 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
 
     import strandline as sl
 
-    plans = [("by", count), ("whole", count), ("by", 4 * count)]
-    if peer:
-        plans.append(("pathway", count))
+    both = ["view", "pathway"] if peer else ["view"]
+    plans = [(count, count // 10, both), (4 * count, 4 * count // 10, ["view"]), (count, FEW_GROUPS, both)]
     names = (f"result{number}" for number in itertools.count())
     lines = []
     with sl.Cluster(isolation="process") as cluster:
-        for rows in (count, 4 * count):
-            fill_command = [
-                sys.executable,
-                __file__,
-                "--job",
-                "fill",
-                cluster.bootstrap_servers,
-                f"orders{rows}",
-                str(rows),
-            ]
-            subprocess.run(fill_command, check=True)
-        for job, rows in plans:
-            python = str(peer) if job == "pathway" else sys.executable
-            found = collected(
-                measure(cluster, python, job, f"orders{rows}", job + next(names), rows) for _ in range(runs)
+        for rows, groups, jobs in plans:
+            size = f"{rows}-{groups}"
+            topic = f"orders_{rows}_{groups}"
+            subprocess.run(
+                [sys.executable, __file__, "--job", "fill", cluster.bootstrap_servers, topic, size], check=True
             )
-            figures = ("start_cpu", "step_cpu", "delay", "memory")
-            lines.append([f"{TITLES[job]}, {rows:,} orders", *(cell(found[it]) for it in figures)])
-            print(*lines[-1], sep=" | ", file=sys.stderr)
+            for job in jobs:
+                python = str(peer) if job == "pathway" else sys.executable
+                found = collected(
+                    measure(cluster, python, job, topic, job + next(names), rows, groups) for _ in range(runs)
+                )
+                cells = [cell(found[figure]) for figure in ("start_cpu", "step_cpu", "delay", "memory")]
+                lines.append([f"{TITLES[job]}, {rows:,} orders in {groups:,} groups", *cells])
+                print(*lines[-1], sep=" | ", file=sys.stderr)
     heads = [
         "",
-        "start, CPU s",
+        "startup, CPU s",
         f"{CHANGES:,} changes, CPU ms",
-        "one change, ms",
+        "latency of one change, ms",
         "memory, MB",
     ]
     publish("views", table(heads, lines), write=write)
