@@ -172,6 +172,7 @@ nav:
           - Transaction: reference/python/transaction.md
           - View: reference/python/view.md
           - ViewRun: reference/python/view-run.md
+          - ViewStatus: reference/python/view-status.md
   - Design and development:
       - architecture.md
       - benchmarks.md

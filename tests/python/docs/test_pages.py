@@ -18,6 +18,7 @@ SEARCH_TERMS = {
     "fsync": "durability.md",
     "idempotent": "delivery.md",
     "latency": "benchmarks.md",
+    "materialized view": "views.md",
     "schema evolution": "schemas.md",
     "stream processing": "pipelines.md",
     "throughput": "benchmarks.md",
