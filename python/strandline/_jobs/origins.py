@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def topic_id(scan: Scan) -> str:
-    """Return the id of a scan's topic, which changes if the topic is created again."""
+    """Return the id of a scan's topic, which changes if the topic is recreated."""
     found: str = scan._native.state()["topic_id"]
     return found
 
@@ -84,7 +84,7 @@ class Lineage:
         """Return what a job needs whose saved id does not fit the topic."""
         if self.is_hidden:
             return f"the permission DescribeConfigs on topic {topic}, which has a new id, to see whether it was moved"
-        return f"reset(), because topic {topic} was deleted and created again"
+        return f"reset(start='earliest'), because topic {topic} was deleted and recreated"
 
     def check_failovers(self, job: JobId, destination: str, saved_failovers: int) -> None:
         """Stop a job whose destination was last written after more failovers than this topic has had."""

@@ -13,7 +13,8 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import empty_table, text
-from strandline._jobs.origins import lineage_of, topic_id
+from strandline._jobs.cursor import InputCursor
+from strandline._jobs.origins import topic_id
 from strandline.pipeline._columns import shaped
 from strandline.pipeline._fields import (
     as_inferred,
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from strandline._base.clients import Connected
-    from strandline._jobs.origins import Lineage
+    from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
     from strandline.pipeline._fields import Path
@@ -110,9 +111,10 @@ class Reader:
         self.wants_headers = "headers" in (chosen or {}).values()
         saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A table is read from its beginning at each start, so its topic may be another one.
-        self._saved_id: str | None = saved.get("id") if name in spec.rows else None
-        # `None` until the first scan.
-        self.lineage: Lineage | None = None
+        saved_id = saved.get("id") if name in spec.rows else None
+        self.cursor = InputCursor(
+            spec.job, client, self.input.topic, self._error_for, partitions=self.partitions, saved_id=saved_id
+        )
         given = self.options.pop("schema", None)
         self._is_declared = given is not None
         # The parts of the records whose format is left to them, and those of them that have not decided yet.
@@ -187,7 +189,7 @@ class Reader:
         """Return what stays the same after a restart."""
         return {
             "topic": self.input.topic,
-            "id": self._saved_id,
+            "id": self.cursor.id_to_save,
             "key": self.options["key_format"],
             "value": self.options["value_format"],
             "decided": sorted(self._chosen - self._open),
@@ -209,34 +211,17 @@ class Reader:
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
     ) -> Ranges:
         """Return the offsets between two positions, by partition."""
-        scan = self.topic.scan(
-            start, end, partitions=self.partitions, columns=["offset"], isolation_level=isolation_level
-        )
-        return self._checked(scan).ranges
+        return self.cursor.log(start, end, isolation_level=isolation_level).ranges
 
-    def _checked(self, scan: Scan) -> Scan:
-        if self.lineage is not None and self.lineage.own_id == topic_id(scan):
-            return scan
-        found = lineage_of(self.client, scan)
-        if self.lineage is not None or not found.continues(self._saved_id):
-            problem = f"topic {self.input.topic} was deleted and created again"
-            if isinstance(self.input, Table):
-                raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
-            if self.lineage is None:
-                found.check_visible(self.spec.job, self.input.topic)
-            raise self.spec.needs_reset(problem)
-        self.lineage = found
-        self._saved_id = found.saved_id
-        return scan
+    def _error_for(self, lost: Discontinuity) -> PipelineError:
+        if isinstance(self.input, Table):
+            return PipelineError(f"pipeline {self.spec.name!r} has stopped, because {lost.problem}: start it again")
+        return self.spec.needs_reset(lost.problem)
 
     def _scan(self, ranges: Ranges, **options: Any) -> Scan:
-        start, end = _sides(ranges)
-        options |= {"tombstones": TOMBSTONE if isinstance(self.input, Table) else None, "headers": self.wants_headers}
-        scan = self._checked(self.topic.scan(start, end, partitions=sorted(ranges), **self.options | options))
-        for partition, (first, last) in ranges.items():
-            if isinstance(self.input, Rows) and first < last and scan.ranges.get(partition) != (first, last):
-                raise self.spec.needs_reset(f"offset {first} of {self.input.topic}-{partition} is not in the log")
-        return scan
+        is_table = isinstance(self.input, Table)
+        options |= {"tombstones": TOMBSTONE if is_table else None, "headers": self.wants_headers}
+        return self.cursor.scan(ranges, allow_expired=is_table, **self.options | options)
 
     def _begin(self) -> None:
         """Take the first fields from a sample of the whole topic. Search all records for a named one that it lacks."""
@@ -509,7 +494,7 @@ class WatermarkReader:
             if self.next < end:
                 scan = self.topic.scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
                 for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
-                    self.upstream.add(offset, value, self.reader.lineage)
+                    self.upstream.add(offset, value, self.reader.cursor.known_lineage)
                 self.next = scan.ranges[0][1]
             return bool(self.next >= end)
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):

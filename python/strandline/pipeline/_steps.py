@@ -326,8 +326,7 @@ class Steps:
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
             if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
-                where = f"{self.spec.rows[key[0]].topic}-{key[1]}"
-                raise self.spec.needs_reset(f"it has read {where} up to offset {needed}, and that log ends at {end}")
+                raise self.readers[key[0]].cursor.truncated(key[1], needed, end)
         return [key for key in candidates if watermarks[key] == lanes[key].next]
 
     def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:

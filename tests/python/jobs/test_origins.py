@@ -52,7 +52,7 @@ def test_an_ordinary_topic_of_the_same_name_on_the_target_stops_a_job() -> None:
         mirror = new.mirror(old, topics=[topic for topic in old.topics() if topic != "in"])
         mirror.run(until="latest")
         mirror.failover()
-        with pytest.raises(sl.PipelineError, match="topic in was deleted and created again"):
+        with pytest.raises(sl.PipelineError, match="topic in was deleted and recreated"):
             run(new)
 
 

@@ -1,0 +1,209 @@
+"""A job's position in one input topic, and the checks that the position is still valid.
+
+Pipelines, exports and sinks all read through an `InputCursor`. The cursor detects a discontinuity, and the job decides
+what to do about it: stop with advice that fits its output, or take a new snapshot.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from strandline._jobs import topics
+from strandline._jobs.origins import lineage_of, topic_id
+from strandline.scan import _ends as scan_ends, _latest as latest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from strandline._base.clients import Connected
+    from strandline._jobs.identity import JobId
+    from strandline._jobs.origins import Lineage
+    from strandline._jobs.topics import Ranges
+    from strandline.scan import Scan
+
+
+class Discontinuity(NamedTuple):
+    """Why a job cannot resume from its position."""
+
+    kind: Literal["recreated", "expired", "truncated", "compacted"]
+    # A clause that can follow "because".
+    problem: str
+    # The `start=` that skips only what is lost; `None` if skipping would leave the output wrong.
+    restart: str | dict[int, int] | None
+
+    def advice(self, output: str) -> str:
+        """Return the ways to recover a job that writes to `output`, such as "the table"."""
+        rebuild = f"reset(clear=True) to empty {output} and start over"
+        if self.restart is None:
+            return f"call {rebuild}"
+        return f"call reset(start={self.restart!r}) to keep the existing rows and resume there, or {rebuild}"
+
+
+class InputCursor:
+    """Reads one topic for one attempt of a job."""
+
+    def __init__(
+        self,
+        job: JobId,
+        client: Connected,
+        topic: str,
+        error_for: Callable[[Discontinuity], Exception],
+        *,
+        partitions: list[int] | None = None,
+        saved_id: str | None = None,
+    ) -> None:
+        """Create it without sending a request. `saved_id` is the `Lineage.saved_id` in the job's checkpoint."""
+        self.topic = client.topic(topic)
+        # The next offset to read in each partition. A pipeline tracks these in its lanes instead.
+        self.positions: dict[int, int] = {}
+        # `None` until the first scan.
+        self.known_lineage: Lineage | None = None
+        self._job = job
+        self._client = client
+        self._error_for = error_for
+        self._partitions = partitions
+        self._saved_id = saved_id
+
+    @property
+    def lineage(self) -> Lineage:
+        """The topic's lineage. Raises if the checkpoint belongs to another topic."""
+        if self.known_lineage is None:
+            self.log()
+        assert self.known_lineage is not None
+        return self.known_lineage
+
+    @property
+    def id_to_save(self) -> str | None:
+        """The topic id for the job's next checkpoint."""
+        return self._saved_id if self.known_lineage is None else self.known_lineage.saved_id
+
+    @property
+    def has_failed_over(self) -> bool:
+        """Whether the topic failed over after the checkpoint was written."""
+        return self.lineage.has_failed_over(self._saved_id)
+
+    def rewound(self, offsets: Mapping[int, int]) -> dict[int, int]:
+        """Return checkpointed offsets, moved back to the point of any later failover."""
+        return {
+            partition: self.lineage.rewound(self._saved_id, partition, offset) for partition, offset in offsets.items()
+        }
+
+    def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
+        """Return the offsets of the cursor's partitions between two positions."""
+        return self._verified(self.topic.scan(start, end, partitions=self._partitions, columns=["offset"], **options))
+
+    def offsets_at(self, position: Any) -> dict[int, int]:
+        """Resolve a `start=` argument to offsets."""
+        return {partition: first for partition, (first, _) in self.log(position).ranges.items()}
+
+    def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
+        """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
+        starts = {partition: first for partition, (first, _) in ranges.items()}
+        ends = {partition: end for partition, (_, end) in ranges.items()}
+        scan = self._verified(self.topic.scan(starts, ends, partitions=sorted(ranges), **options))
+        if allow_expired:
+            return scan
+        found = scan.ranges
+        for partition, (first, end) in ranges.items():
+            if first < end and found.get(partition) != (first, end):
+                log = self.log().ranges
+                log_start, log_end = log.get(partition, (0, 0))
+                if first < log_start:
+                    raise self._expired(partition, first, log)
+                raise self.truncated(partition, end, log_end)
+        return scan
+
+    def _verified(self, scan: Scan) -> Scan:
+        if self.known_lineage is None:
+            lineage = lineage_of(self._client, scan)
+            if lineage.continues(self._saved_id):
+                self.known_lineage = lineage
+                return scan
+            lineage.check_visible(self._job, self.topic.name)
+        elif topic_id(scan) == self.known_lineage.own_id:
+            return scan
+        problem = f"topic {self.topic.name} was deleted and recreated"
+        raise self._error_for(Discontinuity("recreated", problem, "earliest"))
+
+    def checked_log(self) -> Scan:
+        """Return the committed records, after checking that every position lies within the log."""
+        log = self.log()
+        for partition, (first, end) in log.ranges.items():
+            position = self.positions.get(partition, 0)
+            if position < first:
+                raise self._expired(partition, position, log.ranges)
+            # An open transaction can hide offsets that the job has already passed.
+            if position > end and position > topics.ends(self.topic)[partition]:
+                raise self.truncated(partition, position, end)
+        return log
+
+    def unread(self, ends: Mapping[int, int]) -> Ranges:
+        """Return the non-empty ranges between the positions and `ends`."""
+        ranges = {}
+        for partition, end in ends.items():
+            position = self.positions.get(partition, 0)
+            if position < end:
+                ranges[partition] = position, end
+        return ranges
+
+    def _expired(self, partition: int, position: int, log: Ranges) -> Exception:
+        lost = f"offsets {position} to {log[partition][0] - 1} of {self.topic.name}-{partition}"
+        problem = f"retention or DeleteRecords has deleted {lost} before they were processed"
+        restart = {index: max(first, self.positions.get(index, 0)) for index, (first, _) in log.items()}
+        return self._error_for(Discontinuity("expired", problem, restart))
+
+    def truncated(self, partition: int, position: int, log_end: int) -> Exception:
+        """Return the error for a partition that ends before an offset that the job has read."""
+        problem = f"it has read {self.topic.name}-{partition} up to offset {position}, and that log ends at {log_end}"
+        restart = {}
+        for index, (first, end) in self.log().ranges.items():
+            restart[index] = min(end, max(first, self.positions.get(index, 0)))
+        return self._error_for(Discontinuity("truncated", problem, restart))
+
+    def check_tombstones(self, unread: Ranges, unread_since: float) -> None:
+        """Raise if compaction may have removed a tombstone in `unread`, whose records are newer than `unread_since`."""
+        configs = topics.configs_of(self._client, self.topic.name)
+        if "compact" not in configs.get("cleanup.policy", ""):
+            return
+        retention = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000
+        horizon = time.time() - retention
+        if unread_since >= horizon:
+            return
+        for partition, (first, _) in unread.items():
+            # A recent record at the position shows that the topic was only idle.
+            scan = self.scan({partition: (first, first + 1)}, columns=["timestamp"], isolation_level="read_uncommitted")
+            millis = scan.to_pyarrow()["timestamp"].cast("int64").to_pylist()
+            if not millis or (millis[0] or 0) / 1000 < horizon:
+                lag = f"it lags by more than min.compaction.lag.ms plus delete.retention.ms of {self.topic.name}"
+                problem = f"{lag}, so compaction may have removed tombstones"
+                raise self._error_for(Discontinuity("compacted", problem, None))
+
+    def fingerprint(self, offsets: Mapping[int, int]) -> int:
+        """Return a digest of the last record before each offset.
+
+        A fork or a restore keeps a topic's id but reuses its later offsets, so only the records reveal the difference.
+        """
+        log = self.log()._native
+        records = []
+        for partition, offset in sorted(offsets.items()):
+            last = scan_ends.last(log.within([(partition, 0, offset)]), 1)
+            rows = latest.shaped(self.topic, last, columns=["offset", "timestamp", "key", "value"]).to_pyarrow()
+            records += rows.set_column(1, "timestamp", rows["timestamp"].cast("int64")).to_pylist()
+        return digest(records)
+
+
+def digest(value: object) -> int:
+    """Return a stable hash of plain values that fits a signed 64-bit integer."""
+    return int.from_bytes(hashlib.sha256(ascii(value).encode()).digest()[:7], "big")
+
+
+def to_saved(offsets: Mapping[int, int]) -> dict[str, int]:
+    """Convert offsets to their JSON form."""
+    return {str(partition): offset for partition, offset in offsets.items()}
+
+
+def from_saved(offsets: Mapping[str, int]) -> dict[int, int]:
+    """Convert offsets from their JSON form."""
+    return {int(partition): offset for partition, offset in offsets.items()}
