@@ -3,6 +3,7 @@
 Each job delivers numbers: they are fed to its input, and are read back from wherever it writes.
 """
 
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -18,7 +19,7 @@ from support.lakes import delta_rows
 
 # The events that stop a job whose offsets are stored outside of its cluster.
 _STOPS_OUTSIDE = {
-    "topic_created_again": "deleted and created again",
+    "topic_created_again": "deleted and recreated",
     "old_site_returns": "after a failover that this cluster does not know",
 }
 
@@ -28,11 +29,14 @@ class Kind(ABC):
 
     #: The expression that creates the job with `client`. It may use `pa`, `sl` and the names in `variables`.
     expression: ClassVar[str]
-    #: The topic that is deleted and created again.
+    #: The topic that is deleted and recreated.
     topic = "in"
     #: The events after which the job must stop, with a part of its error. After the others it goes on.
-    stops: ClassVar[dict[str, str]] = {"topic_created_again": "deleted and created again"}
+    stops: ClassVar[dict[str, str]] = {"topic_created_again": "deleted and recreated"}
     needs_postgres = False
+    #: Whether the numbers come from a database, and whether `topic` is refilled after it was deleted.
+    reads_database = False
+    refills_topic = False
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
         self.folder = folder
@@ -164,6 +168,8 @@ class Capture(Kind):
     expression = """client.capture(name, url, tables=["numbers"])"""
     stops: ClassVar[dict[str, str]] = {"old_site_returns": "is ahead of the capture's checkpoint"}
     needs_postgres = True
+    reads_database = True
+    refills_topic = True
 
     def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
         super().__init__(request, folder, stack)
@@ -184,4 +190,51 @@ class Capture(Kind):
         return list(self.database(f"{slots} UNION ALL SELECT pubname FROM pg_publication"))
 
 
-KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture]
+class SourceView(View):
+    expression = """client.view("source", 'SELECT n FROM "in"', key="n")"""
+    topic = "source"
+
+
+class Replica(Kind):
+    """A job that reads the table of an upstream job by name. Feeding it runs the upstream job."""
+
+    stops: ClassVar[dict[str, str]] = {"old_site_returns": _STOPS_OUTSIDE["old_site_returns"]}
+    refills_topic = True
+
+    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
+        super().__init__(request, folder, stack)
+        self.upstream = (Capture if self.reads_database else SourceView)(request, folder, stack)
+        self.topic = self.upstream.topic
+        self.variables["source"] = self.topic.replace(".public", "") if self.reads_database else "views.source"
+
+    def feed(self, cluster: sl.Cluster, numbers: Iterable[int]) -> None:
+        self.upstream.feed(cluster, numbers)
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "(view|capture) .* after a failover")
+            self.upstream.job(cluster).run(until="latest")
+
+
+class ViewExport(Replica, DeltaExport):
+    expression = """client.export("job", source, folder, format="delta", every="20ms")"""
+
+
+class CaptureExport(ViewExport):
+    needs_postgres = True
+    reads_database = True
+
+
+class ViewSink(Replica, Sink):
+    expression = """client.sink("job", source, url, table="numbers")"""
+
+    def database_leftovers(self) -> list[Any]:
+        replicas = self.database("SELECT name FROM strandline_keys UNION SELECT name FROM strandline_replicas")
+        return [*super().database_leftovers(), *replicas]
+
+
+class CaptureSink(ViewSink):
+    reads_database = True
+
+
+#: Each source and each target is already covered by the other two replicas, so these run only in `make soak`.
+LONG = [CaptureExport, ViewSink]
+KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture, ViewExport, CaptureSink, *LONG]

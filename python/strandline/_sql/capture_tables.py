@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -59,19 +58,27 @@ def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
         return None
     saved = tables[title]
     if saved["reading"]:
-        advice = 'Ask again when it has finished, as it has after run(until="latest")'
+        advice = 'Retry after the capture has caught up, for example with run(until="latest")'
         raise NotReady(f"capture {job!r} has yet to read table {title}, so its topic may lack rows. {advice}")
     columns = {column.name: column for column in columns_of(saved["shape"], "kept")}
     bases = {name: _base_of(column)[0] for name, column in columns.items()}
+    captured = CapturedColumns(f"{job}.{title}", columns)
     return JobTable(
         topic=topic_of(job, title),
         saved_id=saved["topic_id"],
         ends={int(partition): end for partition, end in saved["ends"].items()},
         schema=pa.schema([(name, _arrow_type(column)) for name, column in columns.items()]),
-        rows=partial(_rows, f"{job}.{title}", columns),
+        rows=captured.rows,
         sql_types={name: _SQL_TYPES[kind] for name, kind in bases.items() if kind in _SQL_TYPES},
         key=tuple(saved["key"]),
+        captured=captured,
     )
+
+
+def topic_behind(job: str, state: CaptureState, rest: Name) -> str | None:
+    """Return the topic of a captured table, even while the table is not ready."""
+    title = _title_of(job, ".".join(rest), saved_tables(state))
+    return None if title is None else topic_of(job, title)
 
 
 def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
@@ -109,22 +116,35 @@ def _arrow_type(column: Column) -> pa.DataType:
     return pa.decimal128(digits, max(scale, 0))
 
 
-def _rows(
-    title: str, columns: dict[str, Column], topic: Topic | DataDirTopic, records: NativeScan, names: list[str]
-) -> Iterator[pa.RecordBatch]:
-    scan = latest.shaped(
-        topic,
-        records,
-        value_format="debezium",
-        schema=pa.schema([(name, pa.string()) for name in names]),
-        columns={str(at): f"value.{name}" for at, name in enumerate(names)},
-    )
-    reader = scan._native.batches(False)
-    # The records also have the columns that the query does not use.
-    reader.keep_quiet()
-    for batch in map(pa.record_batch, reader):
-        arrays = [_typed(title, columns[name], batch[at].cast(pa.string())) for at, name in enumerate(names)]
-        yield pa.record_batch(arrays, names)
+class CapturedColumns(NamedTuple):
+    """Reads the columns of a captured table from its events."""
+
+    title: str
+    columns: dict[str, Column]
+
+    def postgres_type(self, name: str) -> list[int]:
+        """Return the id and the modifier of a column's type. A domain is resolved to its base type."""
+        return _base_of(self.columns[name])
+
+    def texts(self, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]) -> Iterator[pa.RecordBatch]:
+        """Yield the named columns of each record as text."""
+        schema = pa.schema([(name, pa.string()) for name in names])
+        columns = {str(at): f"value.{name}" for at, name in enumerate(names)}
+        scan = latest.shaped(topic, records, value_format="debezium", schema=schema, columns=columns)
+        reader = scan._native.batches(False)
+        # The records also contain the columns that are not selected.
+        reader.keep_quiet()
+        for batch in map(pa.record_batch, reader):
+            yield pa.record_batch([column.cast(pa.string()) for column in batch.columns], names)
+
+    def decode(self, texts: pa.RecordBatch) -> pa.RecordBatch:
+        """Convert text columns to their types in `JobTable.schema`."""
+        names = texts.schema.names
+        return pa.record_batch([_typed(self.title, self.columns[name], texts[name]) for name in names], names)
+
+    def rows(self, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]) -> Iterator[pa.RecordBatch]:
+        """Implement `JobTable.rows`."""
+        return map(self.decode, self.texts(topic, records, names))
 
 
 def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
@@ -145,7 +165,7 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
             return pc.replace_substring_regex(texts, r"^(\S+)(.*) BC$", r"\1 (BC)\2")
         return texts.cast(wanted)
     except (ValueError, OverflowError) as error:
-        advice = "leave the column out, or read its text from the table's topic"
+        advice = "exclude the column (with columns= in an export), or change its value or type in the database"
         raise JobError(
             f"column {column.name} of {title} has a value that SQL cannot hold ({error}): {advice}"
         ) from None
@@ -156,7 +176,7 @@ def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
     whole = wanted.precision - wanted.scale
     fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{whole}}})(\.\d{{0,{wanted.scale}}}0*)?$")
     if misfits := texts.filter(pc.invert(fits)):
-        raise ValueError(f"{misfits[0].as_py():.60} is no DECIMAL({wanted.precision},{wanted.scale})")
+        raise ValueError(f"{misfits[0].as_py():.60} is not a DECIMAL({wanted.precision},{wanted.scale})")
     if (pc.max(pc.binary_length(texts)).as_py() or 0) > _DIGITS:
         texts = pc.replace_substring_regex(texts, r"(\.\d+?)0+$", r"\1")
     return texts.cast(wanted)
@@ -165,6 +185,6 @@ def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
 def _interval(text: str) -> tuple[int, int, int]:
     """Return the months, days and nanoseconds of an interval in ISO 8601."""
     if (match := _INTERVAL.fullmatch(text)) is None:
-        raise ValueError(f"{text} is no finite interval")
+        raise ValueError(f"{text} is not a finite interval")
     years, months, days, hours, minutes, seconds = (Decimal(part or 0) for part in match.groups())
     return int(12 * years + months), int(days), int((3600 * hours + 60 * minutes + seconds) * 10**9)

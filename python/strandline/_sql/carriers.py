@@ -25,21 +25,21 @@ def carried(relation: Any) -> Any:
     return relation.project(", ".join(casts))
 
 
-def carrier_of(column: str, kind: Any) -> str:
-    """Return the carrier of a type, as SQL. Intervals, UUIDs, enums and all other rare types are carried as text."""
-    if kind.id in _AS_THEY_ARE:
+def carrier_of(column: str, kind: Any, as_text: tuple[str, ...] = ()) -> str:
+    """Return the carrier of a type, as SQL. Intervals, UUIDs, other rare types and those in `as_text` become text."""
+    if kind.id in _AS_THEY_ARE and kind.id not in as_text:
         return str(kind)
     if kind.id == "hugeint":
         return "DECIMAL(38,0)"
     if kind.id in ("list", "array"):
-        return f"{carrier_of(column, kind.children[0][1])}[]"
+        return f"{carrier_of(column, kind.children[0][1], as_text)}[]"
     if kind.id == "map":
-        key, value = (carrier_of(column, child) for _, child in kind.children)
+        key, value = (carrier_of(column, child, as_text) for _, child in kind.children)
         return f"MAP({key}, {value})"
     if kind.id in ("struct", "tuple"):
         fields = []
         for number, (name, child) in enumerate(kind.children, 1):
-            fields.append(f"{quoted(name or f'element{number}')} {carrier_of(column, child)}")
+            fields.append(f"{quoted(name or f'element{number}')} {carrier_of(column, child, as_text)}")
         return f"STRUCT({', '.join(fields)})"
     if kind.id in _REFUSED:
         raise ValueError(f"column {column!r} has the type {kind}, which cannot be stored: cast it to another type")

@@ -78,6 +78,20 @@ def find_when_ready(client: Readable, names: Collection[Name], known: Collection
         time.sleep(_POLL)
 
 
+def topic_behind(client: Readable, name: Name, known: Collection[str]) -> str | None:
+    """Return the topic of the table that `find` would look for, even while that table is not ready."""
+    from strandline._sql import capture_state, capture_tables
+
+    for job, rest in jobs_of(name, known):
+        state = _state_of(client, job)
+        state_format = str(state.get("format"))
+        if state_format.startswith("view-") and not rest:
+            return job
+        if state_format.startswith("capture-"):
+            return capture_tables.topic_behind(job, cast("capture_state.CaptureState", state), rest)
+    return None
+
+
 def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | None:
     """Return the error's text if a name means a table of a capture that has no tables, as after its `reset`."""
     for job, rest in jobs_of(name, known):

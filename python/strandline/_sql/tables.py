@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
     import pyarrow
 
+    from strandline._sql.capture_tables import CapturedColumns
     from strandline._strandline import DataDirTopic, NativeScan, Topic
 
 
@@ -46,6 +47,8 @@ class JobTable(NamedTuple):
     order: tuple[SortKey, ...] = ()
     # For each listed partition, an offset before which every record is superseded or deleted as of `ends`.
     starts: Mapping[int, int] = {}
+    # For a captured table, its values and types as PostgreSQL has them.
+    captured: CapturedColumns | None = None
 
     def columns(self, wanted: Collection[str] | None) -> list[str]:
         """Return its columns among these names in lower case, but at least one; `None` means all."""

@@ -1,4 +1,4 @@
-"""A topic as Parquet files or a Delta table, exactly once: the result of `Client.export`."""
+"""Exactly-once export of topics, views and captured tables to Parquet files or Delta tables."""
 
 from __future__ import annotations
 
@@ -36,29 +36,51 @@ __all__ = ["Export", "day", "hour"]
 
 
 def day(column: str) -> TimePart:
-    """Partition an export by the day of a column in UTC. The folders are named like `at_day=2026-03-01`.
+    """Partition an export by the UTC day of a column, in directories such as `at_day=2026-03-01`.
 
     Parameters
     ----------
     column : str
-        A column of timestamps or dates. "timestamp" is that of the record, unless the rows have such a column.
+        A timestamp or date column. For a topic without such a field, "timestamp" means the record's timestamp.
+
+    Returns
+    -------
+    TimePart
+        A value for `partition_by`.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> sl.day("at").name
+    'at_day'
     """
     return TimePart(column, "day")
 
 
 def hour(column: str) -> TimePart:
-    """Partition an export by the hour of a column in UTC. The folders are named like `at_hour=2026-03-01-12`.
+    """Partition an export by the UTC hour of a column, in directories such as `at_hour=2026-03-01-12`.
 
     Parameters
     ----------
     column : str
-        As in `day`.
+        A timestamp or date column. For a topic without such a field, "timestamp" means the record's timestamp.
+
+    Returns
+    -------
+    TimePart
+        A value for `partition_by`.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> sl.hour("at").name
+    'at_hour'
     """
     return TimePart(column, "hour")
 
 
 def _location(target: PathName) -> str:
-    """Return the URL of a cloud, or the absolute path of a folder."""
+    """Return an object store URL, or the absolute path of a directory."""
     if isinstance(target, str) and target.startswith("file://"):
         target = url2pathname(urlsplit(target).path)
     if isinstance(target, str) and "://" in target:
@@ -67,54 +89,61 @@ def _location(target: PathName) -> str:
 
 
 class Export(BaseJob[JobStatus]):
-    """The records of a topic, written to Parquet files or to a Delta table exactly once.
+    """A job that writes a topic, view or captured table to Parquet files or a Delta table, exactly once.
 
-    It is created by `Cluster.export` and `Client.export`, which take the arguments after `client`. No type is inferred:
-    the schema is declared, or is that of the registry.
+    Create one with `Cluster.export` or `Client.export`.
 
     Parameters
     ----------
     client : Cluster or Client
+        The cluster that contains the source.
     name : str
-        Its transactional id, and the beginning of the names of its files. Its state is in the topic `NAME-state`.
+        The job's name. An export resumes from the checkpoint of the last run with this name.
     topic : str or Topic
+        The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+        captured table supplies its own columns, types and key, and requires `format="delta"`.
     target : path-like
-        A folder, or the URL of one: `s3://BUCKET/FOLDER`, `gs://BUCKET/FOLDER` or `az://CONTAINER/FOLDER`.
+        A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
     format : {"parquet", "delta"}, default "parquet"
-        "delta" needs the extra `delta`.
+        The output format. Delta requires the `delta` extra.
     schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
-        The fields of the values. Without it, the values must have a schema in a registry.
+        The fields of a topic's values. Required unless they have a schema in a registry: types are never
+        inferred.
     partition_by : str, day, hour or a list of those, optional
-        The columns whose values name the folders, as in Hive: `day=2026-03-01`.
+        The columns for Hive-style partition directories, such as `day=2026-03-01`.
     key : str or list of str, optional
-        For Delta, the columns that identify a row. The last record of each key is merged, and a tombstone or
-        Debezium's `d` deletes. Without them each record is a new row, and a tombstone is none.
+        The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
+        delete event deletes its row. By default each record of a topic is appended, and tombstones are
+        skipped.
     every : float, str or timedelta, default "1m"
-        How long a record waits for its step at most. A step begins earlier if it has about 128 MB.
+        The longest time that a change waits before it is written. About 128 MB of a topic's records start a
+        micro-batch sooner.
     start : position, default "earliest"
-        Where an export without a state begins, as in `Topic.scan`.
+        Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
     errors : {"raise", "reject"}, default "raise"
-        Whether a record that does not fit stops the export, or goes to the topic `NAME-rejected`.
+        Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
     columns : list of str, or dict of str to str, optional
-        The columns to write, as in `Topic.scan`; by default the fields of the value.
+        The columns to write, or a mapping from output name to source name. For a topic they can include
+        "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
     partitions : list of int, optional
-        By default all, also those that are added later.
+        The topic partitions to read. Defaults to all, including those added later.
     key_format : str, default "text"
-        The format of the records' keys, as in `Topic.scan`. It is used for the column `key`, and for tombstones.
+        The format of a topic's record keys, such as "int64" or "avro". Used for tombstones and the "key"
+        column.
     value_format : str, default "auto"
-        As in `Topic.scan`. "auto" reads JSON, Avro and Protobuf.
+        The format of a topic's values, such as "text" or "debezium". "auto" reads JSON, Avro and Protobuf.
     storage_options : dict of str to str, optional
-        The options of the object store, such as `aws_access_key_id`. By default they come from the environment.
+        Object store settings, such as `aws_access_key_id`. By default they come from the environment.
 
     Examples
     --------
     >>> import pyarrow as pa, pyarrow.parquet, strandline as sl, tempfile
-    >>> with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as folder:
+    >>> with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as path:
     ...     with cluster.producer() as producer:
     ...         _ = producer.send_table("sales", [{"item": "tea"}, {"item": "cake"}])
-    ...     lake = cluster.export("lake", "sales", folder, schema={"item": pa.string()})
+    ...     lake = cluster.export("lake", "sales", path, schema={"item": pa.string()})
     ...     lake.run(until="latest").written
-    ...     pyarrow.parquet.read_table(folder).to_pydict()
+    ...     pyarrow.parquet.read_table(path).to_pydict()
     2
     {'item': ['tea', 'cake']}
     """
@@ -175,7 +204,7 @@ class Export(BaseJob[JobStatus]):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The job's name."""
         return self._spec.name
 
     @property
@@ -190,19 +219,28 @@ class Export(BaseJob[JobStatus]):
     def _reads(self) -> set[str]:
         return {self._spec.topic}
 
-    def reset(self, *, clear: bool = False) -> None:
-        """Stop it wherever it runs, and forget its state. No row is written twice afterwards.
+    def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
+        """Stop the export wherever it runs, and discard its checkpoint.
 
-        The next run refuses a folder that still has its Parquet files. A Delta table has its own offsets, at which the
-        next run continues.
+        Without arguments, no record is written twice: a Delta export resumes at the offsets stored in its table, and a
+        Parquet export rejects a directory that still contains its files.
 
         Parameters
         ----------
+        start : position, optional
+            Where the next run starts in the topic, whatever the target contains. Without `key`, records that were
+            already exported from there on are duplicated. Not supported for a view or captured table.
         clear : bool, default False
-            Also deletes its Parquet files, and no others; or all rows of the Delta table, with their offsets.
+            Also delete the export's own Parquet files, or all rows of the Delta table. The next run can then use other
+            column types and partitioning.
+
+        Raises
+        ------
+        JobError
+            If the target is inaccessible, or the name belongs to another kind of job.
         """
         self._stop_earlier()
-        self._new_runner(None).reset(clear=clear)
+        self._new_runner(None).reset(start, clear=clear)
 
     def __repr__(self) -> str:
         """Show the name, the topic and the target."""

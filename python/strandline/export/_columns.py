@@ -7,6 +7,7 @@ import base64
 import pyarrow as pa
 
 from strandline._base.arrow import empty_table
+from strandline.export._target import REBUILD
 
 # The note that `_schemas/columns.py` gives to a required field of a model.
 _REQUIRED = b"strandline.required"
@@ -27,6 +28,19 @@ def without_required(declared: pa.Schema) -> pa.Schema:
     return pa.schema(fields, declared.metadata)
 
 
+def paths(schema: pa.Schema) -> list[str]:
+    """Return the names of all columns and of the struct fields within them, such as `address.city`."""
+    return [path for field in schema for path in _paths(field.name, field.type)]
+
+
+def _paths(path: str, kind: pa.DataType) -> list[str]:
+    if pa.types.is_struct(kind):
+        return [path, *(inner for field in kind for inner in _paths(f"{path}.{field.name}", field.type))]
+    if pa.types.is_map(kind):
+        return _paths(path, kind.item_type)
+    return _paths(path, kind.field(0).type) if kind.num_fields == 1 else [path]
+
+
 def to_text(schema: pa.Schema) -> str:
     """Return a schema as a state has it."""
     return base64.b64encode(schema.serialize()).decode()
@@ -45,7 +59,8 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
     for field in rows.schema:
         if field.name in known.names and not _fits(known.field(field.name).type, field.type):
             earlier = known.field(field.name).type
-            raise ValueError(f"column {field.name!r} was written as {earlier}, and has the type {field.type}")
+            problem = f"column {field.name!r} was written as {earlier}, and has the type {field.type}"
+            raise ValueError(f"{problem}: declare the previous type, or {REBUILD}")
     if rows.schema.equals(known) or not known.names:
         return rows
     return pa.concat_tables([empty_table(known), rows], promote_options="permissive")

@@ -49,7 +49,7 @@ def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_fo
         likely = "schema" if has_schema else _likely_format(key, kinds)
     if likely == key_format or (likely, key_format) == ("text", "json"):
         return f"{problem}: its key must be a JSON object with the key columns, or the value of the only one"
-    return f'{problem}: give the export key_format="{likely}"'
+    return f'{problem}: pass key_format="{likely}"'
 
 
 def _likely_format(key: bytes, kinds: list[pa.DataType]) -> str:

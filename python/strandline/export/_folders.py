@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -24,9 +25,10 @@ _MAX_BYTES = 255
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
     """Add a column for each `day` and `hour`, and check that each column of `partition_by` can name a folder."""
     names = [name for name in rows.column_names if not name.startswith(OWN)]
+    has_timestamps = TIMESTAMP in rows.column_names
     for it in spec.partition_by:
         column = it if isinstance(it, str) else it.column
-        if isinstance(it, TimePart) and column == "timestamp" and column not in names:
+        if isinstance(it, TimePart) and column == "timestamp" and column not in names and has_timestamps:
             column = TIMESTAMP
         elif column not in names:
             raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")
@@ -36,7 +38,7 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
                 raise ValueError(f"partition_by would add the column {it.name!r}, which the rows have already")
             rows = rows.append_column(it.name, _time_part(it, rows[column]))
         elif pa.types.is_nested(kind) or "binary" in str(kind):
-            raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot name a folder")
+            raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
     if {*names} <= {*spec.folder_names}:
         raise ValueError("partition_by names all columns: at least one must remain for the files")
     return rows
@@ -46,7 +48,7 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
     if pa.types.is_date(times.type):
         times = times.cast(pa.timestamp("s"))
     if not pa.types.is_timestamp(times.type):
-        advice = "declare it as a timestamp in the schema"
+        advice = "declare it as a timestamp in the schema, or cast it in the view"
         raise ValueError(f"partition_by has the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
     # A timestamp with a zone is stored in UTC.
     starts = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit=part.unit)
@@ -56,21 +58,24 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.strftime(hours, "%Y-%m-%d-%H").take(pc.index_in(starts, hours))
 
 
-def folder_name(column: str, value: str | None) -> str:
-    """Return the name of the folder for a value."""
-    return f"{_escaped(column)}={_NULL if value is None else _escaped(value)}"
+def folder_name(column: str, value: str | None, *, hive_paths: bool) -> str:
+    """Return the directory name for a value. Without `hive_paths`, spell it as earlier releases did."""
+    return f"{_escaped(column, hive_paths)}={_NULL if value is None else _escaped(value, hive_paths)}"
 
 
-def _escaped(text: str) -> str:
-    """Return a text that any file system and any URL takes. Letters of all scripts stay, so that names stay short."""
-    escaped = "".join(it if it.isalnum() else quote(it, safe="") for it in text)
+def _escaped(text: str, hive_paths: bool) -> str:
+    """Escape text for file systems and URLs. Spark decodes each %XX as one character, so only ASCII is escaped."""
+    escaped = ""
+    for character in text:
+        is_literal = character.isalnum() or (hive_paths and not character.isascii())
+        escaped += character if is_literal else quote(character, safe="")
     # Some readers take the text NULL for null, and Windows drops a dot at the end.
     if escaped.lower() == "null":
         return f"%{ord(escaped[0]):02X}{escaped[1:]}"
     return escaped.removesuffix(".") + "%2E" if escaped.endswith(".") else escaped
 
 
-def misfits(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[pa.ChunkedArray, str]]:
+def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[tuple[pa.ChunkedArray, str]]:
     """Yield the rows whose text cannot be read back from the name of a folder, each time as a mask and the reason."""
     for column in spec.folder_names:
         cells = rows[column]
@@ -79,17 +84,19 @@ def misfits(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[pa.ChunkedArray,
         cells = cells.cast(pa.string())
         for text in pc.unique(cells).drop_null().to_pylist():
             # The library of Delta escapes each byte of other scripts, and stores an empty text as null.
-            name = folder_name(column, text) if spec.format == "parquet" else f"{column}={quote(text, safe='')}"
+            name = f"{column}={quote(text, safe='')}"
+            if spec.format == "parquet":
+                name = folder_name(column, text, hive_paths=hive_paths)
             if len(name.encode()) > _MAX_BYTES:
-                problem = f"is too long for the name of a folder, which has at most {_MAX_BYTES} bytes"
+                problem = f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
             elif text == _NULL or (spec.format == "delta" and not text):
-                problem = f"is {text!r}, which as the name of a folder means null"
+                problem = f"is {text!r}, which means null as a partition value"
             else:
                 continue
             yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
 
 
-def by_folder(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[list[str], pa.Table]]:
+def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
     """Yield the path of each folder and its rows, in their order and without the columns that the path has."""
     names = spec.folder_names
     if not names:
@@ -105,5 +112,5 @@ def by_folder(spec: ExportSpec, rows: pa.Table) -> Iterator[tuple[list[str], pa.
     texts = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0
     for count, *of_folder in zip(pc.list_value_length(numbers).to_pylist(), *texts, strict=True):
-        yield list(map(folder_name, names, of_folder)), rows.slice(first, count)
+        yield list(map(partial(folder_name, hive_paths=hive_paths), names, of_folder)), rows.slice(first, count)
         first += count

@@ -13,69 +13,100 @@ from __future__ import annotations
 
 import re
 import zlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import parquet
 
+from strandline._jobs.cursor import from_saved
 from strandline.export import _columns as columns, _folders as folders
 from strandline.export._files import files_of
-from strandline.export._specs import STEPS_PER_FAILOVER, from_saved
-from strandline.export._target import Target, visible
+from strandline.export._specs import STEPS_PER_FAILOVER
+from strandline.export._target import REBUILD, Target, visible
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from strandline._jobs.cursor import InputCursor
     from strandline._jobs.origins import Lineage
+    from strandline._jobs.runner import BaseRunner
     from strandline.export._specs import ExportSpec, ExportState
+    from strandline.export._target import Startup
 
 
 class ParquetTarget(Target):
     """A folder of Parquet files."""
 
-    def __init__(self, spec: ExportSpec, pause: Callable[[float], object]) -> None:
+    def __init__(self, spec: ExportSpec, runner: BaseRunner[Any]) -> None:
         """Create it; sends no request."""
-        super().__init__(spec, pause)
+        super().__init__(spec, runner)
         self._files = files_of(spec)
         self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10,}})(?:-[0-9a-f]{{8}})?\.parquet")
 
-    def _steps_of_files(self) -> dict[str, int]:
+    def _steps_of_files(self, names: list[str]) -> dict[str, int]:
         """Return the step of each file that has the name of the export."""
-        matches = map(self._own_name.fullmatch, self._files.names())
+        matches = map(self._own_name.fullmatch, names)
         return {match[0]: int(match[1]) for match in matches if match}
-
-    def check_access(self) -> None:
-        """List the folder."""
-        self._files.names()
 
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
         """Return the offsets after the last step that is finished."""
         return from_saved(state.get("unfinished") or state["offsets"])
 
-    def resume(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
-        """Return the offsets after the last step that is finished, unless the folder has files of a later one."""
+    def resume(self, state: ExportState, cursor: InputCursor, startup: Startup) -> None:
+        """Resume after the last finished step, unless the directory has files of a later one."""
         spec = self.spec
-        steps = self._steps_of_files()
+        names = self._files.names()
+        steps = self._steps_of_files(names)
         last_file = max(steps, key=steps.__getitem__, default="")
         last_step = steps.get(last_file, 0)
-        lineage.check_failovers(spec.job, spec.target, last_step // STEPS_PER_FAILOVER)
-        if last_step > state["step"] and lineage.has_failed_over(state["id"]):
-            # The other site has written these files after the state was copied. They stay.
+        cursor.lineage.check_failovers(spec.job, spec.target, last_step // STEPS_PER_FAILOVER)
+        if last_step > state["step"] and (cursor.has_failed_over or startup == "position"):
+            # The user has chosen to keep these files, or the other site wrote them after the checkpoint was copied.
             state["step"] = last_step
             state["unfinished"] = None
         elif last_step > state["step"]:
             cause = "it has no state" if state["step"] == 0 else f"its state ends at step {state['step']}"
-            problem = f"{spec.target} has its file {last_file}, but {cause}, so it would write rows twice"
-            raise ValueError(f"{problem}: reset(clear=True) deletes its files. Or choose another name or folder")
+            restart = from_saved(state["offsets"]) if state["step"] else "earliest"
+            raise self.would_duplicate(f"{spec.target} has its file {last_file}, but {cause}", restart)
         elif not steps and state["fields"] and state["target"] != spec.target:
             problem = f"it has written to {state['target']}, and {spec.target} has none of its files"
             raise ValueError(f"{problem}: move the files there, or call reset() to write all rows again")
-        saved = self.positions(state, lineage, partitions)
-        return {partition: lineage.rewound(state["id"], partition, offset) for partition, offset in saved.items()}
+        if startup in ("new", "reset") and any(name.endswith(".parquet") for name in names):
+            self.warn_of_existing_rows()
+        self._count_files(state, steps)
+        cursor.positions = cursor.rewound(self.positions(state, cursor.lineage, []))
+
+    def _count_files(self, state: ExportState, steps: dict[str, int]) -> None:
+        """Warn once if files of finished steps are gone. Another tool may have compacted or expired them."""
+        is_finished = state["unfinished"] is None
+        found = sum(is_finished or step < state["step"] for step in steps.values())
+        # A checkpoint without a count shows only whether there was any file.
+        expected = state.get("files", 1 if state["fields"] and is_finished else 0)
+        if found < expected:
+            problem = f"found that {self.spec.target} lacks files it had exported ({found:,} remain)"
+            self.runner.log_once("behind", f"{problem}. If that was not intended, {REBUILD}")
+        state["files"] = found
+
+    def columns(self, state: ExportState) -> pa.Schema:
+        """Return the columns of the earlier files."""
+        return columns.from_text(state["fields"])
+
+    def _without_empty_partition_values(self, rows: pa.Table) -> pa.Table:
+        """Replace empty strings with null, as Hive and Spark do. Spark rejects a dataset with a directory `city=`."""
+        for name in self.spec.folder_names:
+            if "string" not in str(rows[name].type):
+                continue
+            is_empty = pc.equal(rows[name], "")
+            if pc.any(is_empty).as_py():
+                change = f"writes empty strings in the partition column {name!r} as null"
+                self.runner.log_once(f"empty {name}", f"{change}, because Hive partitioning cannot represent them")
+                rows = rows.set_column(rows.column_names.index(name), name, pc.if_else(is_empty, None, rows[name]))
+        return rows
 
     def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
         """Return rows with the columns and the types of the earlier files."""
-        known = columns.from_text(state["fields"])
+        if state.get("hive_paths"):
+            rows = self._without_empty_partition_values(rows)
+        known = self.columns(state)
         if self.spec.schema is not None:
             # A column that the declared schema has lost is left out. One of the registry is in its other versions.
             known = pa.schema([field for field in known if field.name in rows.column_names])
@@ -84,18 +115,21 @@ class ParquetTarget(Target):
         parquet.write_table(rows.slice(0, 0), pa.MockOutputStream())
         return rows
 
-    def write(self, rows: pa.Table | None, state: ExportState, ends: dict[int, int]) -> None:
+    def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
         """Write a file for each folder of the rows."""
-        for path, part in () if rows is None else folders.by_folder(self.spec, rows):
-            self.pause(0)
+        if rows is None:
+            return
+        for path, part in folders.by_folder(self.spec, rows, hive_paths=state.get("hive_paths", False)):
+            self.runner.pause(0)
             name = f"{self.spec.name}-{state['step']:010}"
             if path:
                 name += f"-{zlib.crc32('/'.join(path).encode()):08x}"
             content = pa.BufferOutputStream()
             parquet.write_table(part, content)
             self._files.put("/".join([*path, f"{name}.parquet"]), content.getvalue().to_pybytes())
+            state["files"] += 1
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
         """Delete the files that have the name of the export."""
-        for name in self._steps_of_files():
+        for name in self._steps_of_files(self._files.names()):
             self._files.delete(name)

@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import text
+from strandline._base.arrow import empty_table, text
 from strandline._jobs.topics import OF_RECORDS
-from strandline.export import _deletions as deletions, _folders as folders
-from strandline.export._columns import required, without_required
+from strandline._sql.table_source import table_name_for
+from strandline._sql.upstream import is_captured
+from strandline.export import _captured as captured, _deletions as deletions, _folders as folders
+from strandline.export._columns import paths, required, without_required
+from strandline.export._declarations import MOVED_KEY, declaration, sampled_fields
 from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
+from strandline.export._target import visible
 from strandline.scan import _formats as formats, _latest as latest, _reading as reading
 from strandline.scan._arrays import for_parquet
 from strandline.scan._selection import selected
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from strandline._strandline import NativeScan, Topic
+    from strandline._jobs.runner import BaseRunner
+    from strandline._strandline import NativeScan
     from strandline.export._specs import ExportSpec
 
 # A step ends early when its rows have so many bytes.
@@ -33,7 +37,6 @@ _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 _WITH_FIELDS = ("auto", "json", "schema", "debezium")
 # The size above which a rejected record is only named. As JSON it may be six times as large.
 _LARGE = 128 << 10
-_MOVED_KEY = "A column that is sent as the record's key is in the value only with send_table(keep=True)"
 
 
 class Step(NamedTuple):
@@ -53,18 +56,46 @@ class Step(NamedTuple):
 class Reader:
     """Reads the topic of an export."""
 
-    def __init__(self, spec: ExportSpec, topic: Topic, pause: Callable[[float], object]) -> None:
-        """Create it. `pause` is called between batches, and may raise to end a step."""
+    def __init__(self, spec: ExportSpec, runner: BaseRunner[Any], decided_format: str | None) -> None:
+        """Create it. `decided_format` is what earlier records have resolved "auto" to, for a declared schema."""
+        self.decided_format = decided_format
         self._spec = spec
-        self._topic = topic
-        self._pause = pause
+        self._runner = runner
+        self._topic = runner.client.topic(spec.topic)
         declared = None if spec.schema is None else pa.schema(spec.schema)
         self._required = set() if declared is None else required(declared)
         self._schema = None if declared is None else without_required(declared)
-        # The format that records have decided in place of "auto", for a declared schema.
-        self.decided_format: str | None = None
+        # The declared type of each field that is scanned as text, and the fields that were reported as missing.
+        self._captured_types: dict[str, pa.DataType] = {}
+        self._missing_fields: set[str] = set()
+        if self._schema is not None and spec.value_format == "debezium" and is_captured(runner.client, spec.topic):
+            for index, field in enumerate(self._schema):
+                if captured.is_read_as_text(field.type):
+                    self._captured_types[field.name] = field.type
+                    self._schema = self._schema.set(index, field.with_type(pa.string()))
 
-    def read(self, records: NativeScan, *, is_whole: bool = False) -> Step:
+    def for_keys(self) -> Reader:
+        """Return a reader that decodes only the key columns."""
+        spec = self._spec
+        sources = {}
+        for name in spec.key:
+            if isinstance(spec.columns, dict):
+                sources[name] = spec.columns[name]
+            else:
+                is_shadowed = name in (*OF_RECORDS, "error") and name not in (spec.columns or ())
+                sources[name] = f"value.{name}" if is_shadowed else name
+        return Reader(replace(spec, columns=sources, partition_by=[]), self._runner, self.decided_format)
+
+    def declared_paths(self, log: NativeScan) -> list[str]:
+        """Return the paths of the columns that the arguments select, without reading any record."""
+        if self._schema is None:
+            return [name for name in self._spec.columns or () if name != "value"]
+        value_format = "json" if self._spec.value_format in ("auto", "schema") else self._spec.value_format
+        scan = self._shaped(log.within([]), value_format)
+        rows = visible(self._named(empty_table(reading.schema(scan)), scan))
+        return paths(self._without_change_columns(rows).schema)
+
+    def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> Step:
         """Read records until the rows have `STEP_BYTES`; with `is_whole`, all of them."""
         if (scan := self._scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
@@ -74,12 +105,12 @@ class Reader:
             scan = scan.widened()
             batches, ends, has_gaps = self._batches(scan, is_whole)
         scanned = pa.Table.from_batches(batches or [], reading.schema(scan))
-        rows = self._named(scanned, scan)
+        rows = self._decoded(scanned, scan)
         count = rows.num_rows
         rows = self._with_deletions(rows, records)
         for name in self._spec.key:
             if rows[name].null_count:
-                reason = f"it has no value for the key column {name}. {_MOVED_KEY}"
+                reason = f"it has no value for the key column {name}. {MOVED_KEY}"
                 rows = _with_reason(rows, rows[name].is_null(), reason)
         for field, is_null in self._required_nulls(scanned, scan, records):
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
@@ -87,7 +118,7 @@ class Reader:
             # Without a key, a tombstone is no row.
             rows = rows.filter(pc.invert(rows[DELETED]))
         rows = folders.with_time_parts(self._spec, rows)
-        for mask, reason in folders.misfits(self._spec, rows):
+        for mask, reason in folders.misfits(self._spec, rows, hive_paths=hive_paths):
             rows = _with_reason(rows, mask, reason)
         is_misfit = rows[_REASON].is_valid()
         misfits = rows.select([PARTITION, OFFSET, _REASON]).filter(is_misfit)
@@ -95,6 +126,8 @@ class Reader:
         if misfits.num_rows:
             rows = rows.filter(pc.invert(is_misfit))
         misfits = misfits.rename_columns(["partition", "offset", "reason"])
+        if rows.num_rows and not pc.all(rows[DELETED]).as_py():
+            self._warn_of_missing_fields(scanned, scan, records)
         return Step(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
 
     def _scan(self, records: NativeScan) -> NativeScan | None:
@@ -125,10 +158,9 @@ class Reader:
     def _with_registered_schema(self, records: NativeScan) -> NativeScan | None:
         """Return a scan with the columns of the schemas that these records name, or else other records of the topic."""
         is_change = self._spec.value_format == "debezium"
-        problem = f"the values of topic {self._spec.topic} have no schema in a registry, and an export infers none"
-        missing = ValueError(f'{problem}: declare schema=, or name a value_format such as "text"')
+        cause = None
         if self._spec.value_format == "json" or (is_change and self._format_of_fields(records) == "json"):
-            raise missing
+            raise self._missing_schema(records)
         for basis in (records, self._topic.scan(columns=["offset"])._native):
             try:
                 if self._has_values(basis):
@@ -136,10 +168,22 @@ class Reader:
             except ValueError as error:
                 if self._format_of_fields(basis) == "schema":
                     raise
-                missing.__cause__ = error
+                cause = error
         if self._has_values(records):
-            raise missing
+            raise self._missing_schema(records) from cause
         return None
+
+    def _missing_schema(self, records: NativeScan) -> ValueError:
+        """Return the error for values without a schema, with a declaration that is inferred from a sample."""
+        topic = self._spec.topic
+        problem = f"the values of topic {topic} have no schema in a registry, and an export infers none"
+        advice = 'declare schema=, or pass a value_format such as "text"'
+        value_format = "debezium" if self._spec.value_format == "debezium" else "json"
+        if fields := sampled_fields(self._topic, records, value_format):
+            advice = f"declare schema={declaration(fields)} (inferred from a sample, with pyarrow imported as pa)"
+        if (table := table_name_for(self._runner.client, topic)) is not None:
+            advice += f'. To replicate the table with its own types instead, export "{table}" with format="delta"'
+        return ValueError(f"{problem}: {advice}")
 
     def _has_values(self, records: NativeScan) -> bool:
         batches = latest.shaped(self._topic, records, columns=["value"], batch_rows=1000).to_batches()
@@ -153,7 +197,7 @@ class Reader:
         batches = []
         size = 0
         for batch in map(pa.record_batch, reader):
-            self._pause(0)
+            self._runner.pause(0)
             batches.append(batch)
             size += batch.nbytes
             if size >= STEP_BYTES and batch.num_rows and not is_whole:
@@ -183,16 +227,58 @@ class Reader:
                 columns = {name if it == f"value.{name}" else it: cells for it, cells in columns.items()}
         return for_parquet(pa.table(columns | own))
 
+    def _declared_fields(self, scan: NativeScan) -> dict[str, str]:
+        """Return the declared top-level field that each column of a scan contains."""
+        declared = [] if self._schema is None else self._schema.names
+        sources = self._spec.columns if isinstance(self._spec.columns, dict) else {}
+        fields = {}
+        for name, content in scan.columns:
+            source = sources.get(name, name)
+            field = source if source in declared else source.removeprefix("value.")
+            if content == "field" and field in declared:
+                fields[name] = field
+        return fields
+
+    def _decoded(self, scanned: pa.Table, scan: NativeScan) -> pa.Table:
+        """Return the `_named` rows, with a capture's bytes and floats in their declared types."""
+        problems = []
+        for name, field in self._declared_fields(scan).items():
+            if (kind := self._captured_types.get(field)) is not None:
+                values, is_invalid = captured.decode(scanned[name], kind)
+                scanned = scanned.set_column(scanned.column_names.index(name), name, values)
+                problems.append((is_invalid, f"its field {field} cannot be decoded as {kind}"))
+        rows = self._named(scanned, scan)
+        for is_invalid, reason in problems:
+            rows = _with_reason(rows, is_invalid, reason)
+        return rows
+
+    def _warn_of_missing_fields(self, scanned: pa.Table, scan: NativeScan, records: NativeScan) -> None:
+        """Warn once of each declared field that is null in a whole micro-batch because the source lacks it."""
+        fields = self._declared_fields(scan)
+        missing = {field for name, field in fields.items() if scanned[name].null_count == scanned.num_rows}
+        missing -= self._missing_fields
+        if not missing or self._schema is None:
+            return
+        value_format = scan.formats[1]
+        present = [field.name for field in sampled_fields(self._topic, records, value_format)]
+        missing -= {*present}
+        if missing and value_format != "debezium" and {*present} <= {*self._schema.names}:
+            # Nothing suggests a rename, so the field may just be rare.
+            log = self._topic.scan(columns=["offset"])._native
+            missing -= {field.name for field in sampled_fields(self._topic, log, value_format)}
+        for field in sorted(missing):
+            found = f"the sampled records of {self._spec.topic} have only the fields {', '.join(present[:20])}"
+            advice = "Check the name" if value_format == "debezium" else f"Check the name. Note that {MOVED_KEY}"
+            self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
+        self._missing_fields |= missing
+
     def _required_nulls(
         self, scanned: pa.Table, scan: NativeScan, records: NativeScan
     ) -> list[tuple[str, pa.ChunkedArray]]:
-        """Return each required field that has nulls, and a mask of the rows that lack it and are no deletions."""
-        sources = self._spec.columns if isinstance(self._spec.columns, dict) else {}
+        """Return each required field that has nulls, and a mask of the rows that lack it and are not deletions."""
         nulls = {}
-        for name, content in scan.columns:
-            source = sources.get(name, name)
-            field = source if source in self._required else source.removeprefix("value.")
-            if content == "field" and field in self._required and scanned[name].null_count:
+        for name, field in self._declared_fields(scan).items():
+            if field in self._required and scanned[name].null_count:
                 nulls[field] = scanned[name].is_null()
         if not nulls:
             return []
@@ -254,9 +340,15 @@ class Reader:
         # Debezium's JSON converter may write a tombstone as `null`.
         is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
         rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_tombstone)
-        for name in ("op", "source_time") if self._spec.columns is None else ():
-            rows = rows.drop_columns(f"debezium.{name}" if f"debezium.{name}" in rows.column_names else name)
-        return rows, pc.or_(is_tombstone, pc.equal(operations, "d").fill_null(False))
+        is_deletion = pc.or_(is_tombstone, pc.equal(operations, "d").fill_null(False))
+        return self._without_change_columns(rows), is_deletion
+
+    def _without_change_columns(self, rows: pa.Table) -> pa.Table:
+        """Drop the columns that describe a change event rather than its row, unless `columns` selects them."""
+        if self._spec.value_format == "debezium" and self._spec.columns is None:
+            for name in ("op", "source_time"):
+                rows = rows.drop_columns(f"debezium.{name}" if f"debezium.{name}" in rows.column_names else name)
+        return rows
 
     def _key_options(self) -> dict[str, Any]:
         # A key in JSON is parsed from its text, so that its numbers stay exact.

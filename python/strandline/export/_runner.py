@@ -1,9 +1,9 @@
-"""The run of an export. A step reads its records, commits its offsets and its rejected records, and writes its rows."""
+"""One run of an export: resolves its source, classifies its failures, and delegates to the steps for that source."""
 
 from __future__ import annotations
 
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -12,32 +12,35 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.cursor import InputCursor, from_saved, to_saved
 from strandline._jobs.description import Description
-from strandline._jobs.display import newest_rows
 from strandline._jobs.log import Ownership
-from strandline._jobs.origins import lineage_of, topic_id
+from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import JobStatus
-from strandline.export import _columns as columns, _deletions as deletions
-from strandline.export._reader import STEP_BYTES, Reader
-from strandline.export._specs import FORMAT, STEPS_PER_FAILOVER, from_saved, to_saved
-from strandline.export._target import Overtaken, visible
+from strandline._sql import table_source
+from strandline._sql.table_source import TableSource
+from strandline._sql.table_version import SourceChanged
+from strandline._sql.tables import NotReady
+from strandline.export._files import files_of
+from strandline.export._specs import FORMAT
+from strandline.export._target import Overtaken, UnclassifiedFailure
+from strandline.export._topic_steps import TopicSteps
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from strandline._base.clients import Connected
+    from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.log import StateLog
-    from strandline._jobs.origins import Lineage
-    from strandline._strandline import NativeScan
-    from strandline.export._reader import Step
     from strandline.export._specs import ExportSpec, ExportState
-    from strandline.export._target import Target
-    from strandline.scan import Scan
+    from strandline.export._target import Startup, Target
 
-# How often to look for records at most, and how often to measure them and to check the state's owner, in seconds.
-_POLL = 0.1
+# While changes wait for `every`: how often to check for `catch_up`, and for their size and a takeover, in seconds.
+_TICK = 0.1
 _CHORES = 1.0
+# How many times in a row an `UnclassifiedFailure` is retried.
+_RETRIES = 2
 
 
 class ExportRunner(BaseRunner[JobStatus]):
@@ -46,20 +49,23 @@ class ExportRunner(BaseRunner[JobStatus]):
     kind = "export"
 
     def __init__(self, spec: ExportSpec, client: Connected, until: str | None) -> None:
-        """Create it; sends no request yet."""
-        super().__init__(spec.name, client, until, JobStatus(), spec.start)
+        """Create it without sending a request."""
+        super().__init__(spec.name, client, until, JobStatus(), start=spec.start)
         self.spec = spec
-        self.topic = client.topic(spec.topic)
-        self.ownership = Ownership(self, FORMAT, ", which says what it has written")
+        self.ownership = Ownership(self, FORMAT, ", which records what it has written")
         # The offsets at which a run with `until` ends.
         self.goal: dict[int, int] | None = None
         self._start = spec.start
+        self._input_topic = spec.topic
+        self._table: TableSource | None = None
+        self._unclassified_failures = 0
+        self._chores_at = 0.0
 
     def describe(self) -> Description:
-        """Return the topic and the target."""
+        """Return what the job's status shows."""
         spec = self.spec
         return Description(
-            inputs=[spec.topic],
+            inputs=[self._input_topic],
             outputs=[spec.target],
             partitions={} if spec.partitions is None else {spec.topic: spec.partitions},
             rejected=spec.rejected_topic if spec.errors == "reject" else None,
@@ -68,18 +74,42 @@ class ExportRunner(BaseRunner[JobStatus]):
         )
 
     def new_target(self) -> Target:
-        """Return the target, whose library is imported only if it is needed."""
+        """Open the target of a topic export. Each format imports only its own library."""
         if self.spec.format == "delta":
             from strandline.export._delta import DeltaTarget
 
-            return DeltaTarget(self.spec, self.pause)
+            return DeltaTarget(self.spec, self)
         from strandline.export._parquet import ParquetTarget
 
-        return ParquetTarget(self.spec, self.pause)
+        return ParquetTarget(self.spec, self)
+
+    def await_inputs(self, pause: Callable[[float], object]) -> None:
+        """Wait until the target contains everything that the source contains now."""
+        super().await_inputs(pause)
+        if self._table is not None:
+            self._table.await_written(pause)
+
+    def new_cursor(self, saved_id: str | None = None) -> InputCursor:
+        """Return a cursor on the source topic."""
+
+        def error_for(lost: Discontinuity) -> Exception:
+            return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {lost.advice('the target')}")
+
+        spec = self.spec
+        return InputCursor(self.job, self.client, spec.topic, error_for, partitions=spec.partitions, saved_id=saved_id)
+
+    def _table_source(self) -> TableSource:
+        spec = self.spec
+        if spec.format != "delta":
+            problem = f"{spec.topic} is a table with updates and deletes, and a Parquet directory is append-only"
+            raise self.job.error(f'{self.title} cannot run, because {problem}: pass format="delta"')
+        table_source.reject_options(self, spec.topic, spec.topic_options())
+        columns = {name: name for name in spec.columns} if isinstance(spec.columns, list) else spec.columns
+        return TableSource(self, spec.topic, columns, spec.key)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
-        """Raise the errors of the target and of the columns as those of a job."""
+        """Raise storage and column errors as `JobError`."""
         try:
             yield
         except errors.StrandlineError:
@@ -87,39 +117,94 @@ class ExportRunner(BaseRunner[JobStatus]):
         except OSError as error:
             raise errors.JobError(f"{self.title} cannot use {self.spec.target}: {error}") from error
         except (ValueError, TypeError, pa.ArrowException) as error:
-            raise errors.JobError(f"{self.title} cannot go on: {error}") from error
+            raise errors.JobError(f"{self.title} cannot continue: {error}") from error
 
     def may_pass(self, error: Exception) -> bool:
-        """Return whether another attempt may succeed, as it may after a failed request to a cloud."""
+        """Return whether the error may be transient. Each attempt reopens the target."""
         cause = error.__cause__
+        if isinstance(cause, UnclassifiedFailure):
+            self._unclassified_failures += 1
+            return self._unclassified_failures <= _RETRIES
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
-        # The next attempt names the records that retention has deleted meanwhile.
-        return isinstance(error, Overtaken | errors.OffsetOutOfRangeError) or super().may_pass(error)
+        # The next attempt reports any records that retention has deleted in the meantime.
+        return isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError) or super().may_pass(error)
+
+    def note_written(self) -> None:
+        """Note that a micro-batch has reached the target."""
+        self._unclassified_failures = 0
+        self.note_success()
+
+    def idle(self, log: StateLog[ExportState]) -> None:
+        """Report that there is nothing to write, and stop if another run has taken over."""
+        self.note_success()
+        self._do_chores(log)
+
+    def _do_chores(self, log: StateLog[ExportState]) -> bool:
+        """Check for a takeover and send a heartbeat, if that is due. Return whether it was."""
+        if monotonic() < self._chores_at:
+            return False
+        self.ownership.check()
+        log.heartbeat()
+        self._chores_at = monotonic() + _CHORES
+        return True
+
+    def await_interval(self, log: StateLog[ExportState], is_full: Callable[[], bool] = bool) -> None:
+        """Wait for `every`, unless the micro-batch is full or `catch_up` is waiting."""
+        due = monotonic() + self.spec.every
+        while (remaining := due - monotonic()) > 0 and not self.is_hurried:
+            if self._do_chores(log) and is_full():
+                return
+            self.pause(min(_TICK, remaining))
 
     def prepare(self) -> None:
-        """Try the target, and wait for the topic."""
-        is_missing = not topics.exists(self.client, self.spec.topic)
+        """Check access to the target, and wait for the source."""
         with self._explained():
-            self.new_target().check_access()
-        if is_missing and self.until is None:
+            if self.spec.format == "delta":
+                self.new_target()
+            else:
+                files_of(self.spec).names()
+        try:
+            is_table = table_source.is_table(self.client, self.spec.topic)
+        except errors.UnknownTopicOrPartitionError:
+            if self.until is not None:
+                raise
             if isinstance(self._start, str) and self._start == "latest":
                 # All records of a topic that is created later are new.
                 self._start = "earliest"
-            self.await_topics([self.spec.topic])
+            is_table = table_source.await_source(self, self.spec.topic)
+        if is_table:
+            self._table = self._table_source()
 
-    def log_of_topic(self, start: Any = "earliest") -> Scan:
-        """Return the committed records of the export's partitions."""
-        scan: Scan = self.topic.scan(start, partitions=self.spec.partitions, columns=["offset"])
-        return scan
+    def attempt(self) -> None:
+        """Resume from the checkpoint with a new producer."""
+        if self._table is not None:
+            self._input_topic = self._table.await_current().table.topic
+        with (
+            self._explained(),
+            self.ownership.new_log([self._input_topic]) as log,
+            closing(Arrivals(self.client, self.pause)) as arrivals,
+        ):
+            if self._table is None:
+                TopicSteps(self, log).run(arrivals)
+            else:
+                from strandline.export._table_steps import TableSteps
 
-    def first_state(self, lineage: Lineage) -> ExportState:
-        """Return the state of an export that has written nothing."""
-        first = to_saved({partition: start for partition, (start, _) in self.log_of_topic(self._start).ranges.items()})
+                TableSteps(self, log, self._table).run(arrivals)
+
+    def state_to_resume(self, saved: ExportState | None) -> tuple[ExportState, Startup]:
+        """Return the checkpoint from which a topic export starts, and where it comes from."""
+        if saved is not None and "offsets" in saved and saved["settings"]["topic"] == self.spec.topic:
+            return saved, "position" if saved.get("is_reset") else "checkpoint"
+        return self._first_state(self._start), "new" if saved is None or "run" in saved else "reset"
+
+    def _first_state(self, start: Any) -> ExportState:
+        cursor = self.new_cursor()
+        first = to_saved(cursor.offsets_at(start))
         return {
             "settings": self.spec.settings(),
             "target": self.spec.target,
-            "id": lineage.saved_id,
+            "id": cursor.lineage.saved_id,
             "first": first,
             "offsets": dict(first),
             "step": 0,
@@ -130,253 +215,78 @@ class ExportRunner(BaseRunner[JobStatus]):
         }
 
     def saved_status(self) -> JobStatus:
-        """Return how many offsets the target lacks."""
-        if not topics.exists(self.client, self.spec.topic):
-            return self.status._with(waits_for=f"topic {self.spec.topic}, which does not exist")
-        log = self.log_of_topic()
-        lineage = lineage_of(self.client, log)
-        state = FORMAT.last(self.job, self.client) or {}
+        """Return how many records the target lacks."""
+        try:
+            is_table = table_source.is_table(self.client, self.spec.topic)
+        except errors.UnknownTopicOrPartitionError:
+            return self.status._with(waits_for=table_source.describe_missing(self.spec.topic))
+        with self._explained():
+            return self._table_status(self._table_source()) if is_table else self._topic_status()
+
+    def _table_status(self, source: TableSource) -> JobStatus:
+        from strandline.export._delta_store import DeltaStore
+        from strandline.export._table_steps import bookmark_of
+
+        try:
+            version = source.current()
+        except NotReady as error:
+            return self.status._with(waits_for=f"an input: {error}")
+        return JobStatus(lag=version.lag(bookmark_of(DeltaStore(self.spec), version)))
+
+    def _topic_status(self) -> JobStatus:
+        state, startup = self.state_to_resume(FORMAT.last(self.job, self.client))
+        lineage = lineage_of_topic(self.client, self.spec.topic)
         waits_for = None
-        if "offsets" not in state or not lineage.continues(state["id"]):
-            if "offsets" in state and state["settings"]["topic"] == self.spec.topic:
-                waits_for = lineage.remedy(self.spec.topic)
-            state = self.first_state(lineage)
-        with self._explained():
-            saved = self.new_target().positions(state, lineage, list(log.ranges))
-        positions = {partition: lineage.rewound(state["id"], partition, at) for partition, at in saved.items()}
-        return JobStatus(lag=topics.unread_records(log, positions))._with(waits_for=waits_for)
-
-    def attempt(self) -> None:
-        """Continue from the state with a new producer."""
-        with self._explained(), self.ownership.new_log([self.spec.topic]) as log:
-            _Steps(self, log).run()
-
-    def reset(self, *, clear: bool) -> None:
-        """Forget the state, which stops the run that owns it."""
-        with self._explained():
-            target = self.new_target()
-            # This refuses the state of another kind of job.
-            FORMAT.last(self.job, self.client)
-            with self.ownership.new_log([self.spec.topic]) as log:
-                log.commit({})
-                log.settle_all()
-            if clear and topics.exists(self.client, self.spec.topic):
-                scan = self.topic.scan(columns=["offset"])
-                target.clear(lineage_of(self.client, scan), list(scan.ranges))
-            elif clear:
-                target.clear(None, [])
-
-
-class _Steps:
-    """The steps of one producer."""
-
-    def __init__(self, runner: ExportRunner, log: StateLog[ExportState]) -> None:
-        """Check that the saved state can be continued, and save the id of the run."""
-        self._runner = runner
-        self._spec = runner.spec
-        self._log = log
-        self._target = runner.new_target()
-        self._reader = Reader(self._spec, runner.topic, runner.pause)
-        state = runner.ownership.load(log) or {}
-        scan = runner.log_of_topic()
-        self._lineage = lineage_of(runner.client, scan)
-        if "offsets" in state and (state["fields"] or state["settings"]["topic"] == self._spec.topic):
-            self._check_state(state)
+        if not lineage.continues(state["id"]):
+            waits_for = lineage.remedy(self.spec.topic)
+            state = self._first_state(self._start)
+        cursor = self.new_cursor(state["id"])
+        log = cursor.log()
+        if startup == "position":
+            positions = from_saved(state["first"])
         else:
-            state = runner.first_state(self._lineage)
-        self._positions = self._target.resume(state, self._lineage, list(scan.ranges))
-        self._state = self._moved(state)
-        self._reader.decided_format = state["value_format"]
-        self._commit()
-        log.settle_all()
-        runner.note_id_saved()
+            positions = self.new_target().positions(state, lineage, list(log.ranges))
+        return JobStatus(lag=topics.unread_records(log, cursor.rewound(positions)))._with(waits_for=waits_for)
 
-    def _needs_reset(self, problem: str) -> errors.JobError:
-        return self._runner.needs_reset(problem, "it begins at its start=")
+    def reset(self, start: Any, *, clear: bool) -> None:
+        """Replace the checkpoint, which stops the run that owns it."""
+        is_table = None
+        with suppress(errors.UnknownTopicOrPartitionError):
+            is_table = table_source.is_table(self.client, self.spec.topic)
+        if is_table and start is not None:
+            table_source.reject_options(self, self.spec.topic, ["start"])
+        restart = None if start is None else self._first_state(start)
+        with self._explained():
+            # This rejects the state of another kind of job.
+            saved = FORMAT.last(self.job, self.client) or {}
+            if clear and self.spec.format == "delta" and is_table is not False:
+                self._check_clearable(saved)
+            with self.ownership.new_log([self.spec.topic] if is_table is False else []) as log:
+                saved = log.load() or {}
+                if clear or restart is None:
+                    log.commit({})
+                    log.settle_all()
+                if clear:
+                    self._clear(has_topic=is_table is False)
+                if restart is not None:
+                    restart["is_reset"] = True
+                    if not clear and saved.get("settings") == restart["settings"]:
+                        # The remaining files still determine the column types and the next file name.
+                        restart["fields"] = saved.get("fields")
+                        restart["step"] = saved.get("step", 0)
+                    log.commit(restart)
+                    log.settle_all()
 
-    def _check_state(self, state: ExportState) -> None:
-        for name, value in self._spec.settings().items():
-            # Until the first row, a mistake in these settings needs no reset.
-            if (saved := state["settings"][name]) != value and state["fields"]:
-                raise self._needs_reset(f"its {name} was {saved!r} and not {value!r}")
-        if not self._lineage.continues(state["id"]):
-            self._lineage.check_visible(self._runner.job, self._spec.topic)
-            raise self._needs_reset(f"topic {self._spec.topic} was deleted and created again")
-        if self._lineage.has_failed_over(state["id"]):
-            self._runner.warn_of_failover(self._spec.topic)
+    def _check_clearable(self, saved: ExportState) -> None:
+        from strandline.export._delta_store import DeltaStore
+        from strandline.export._table_steps import check_written
 
-    def _moved(self, state: ExportState) -> ExportState:
-        """Return a saved state for this run, this topic and this target."""
+        if not saved.get("fields") or saved["target"] != self.spec.target:
+            check_written(self.spec, DeltaStore(self.spec), None)
 
-        def rewound(offsets: dict[str, int]) -> dict[str, int]:
-            return {at: self._lineage.rewound(state["id"], int(at), offset) for at, offset in offsets.items()}
-
-        moved = state.copy()
-        moved["run"] = self._runner.id
-        moved["settings"] = self._spec.settings()
-        moved["target"] = self._spec.target
-        moved["id"] = self._lineage.saved_id
-        moved["first"] = rewound(state["first"])
-        moved["offsets"] = rewound(state["offsets"])
-        moved["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
-        return moved
-
-    def _commit(self) -> None:
-        """Commit the state. The group gets the offsets before which the target has all rows."""
-        self._runner.ownership.check_topic()
-        self._log.commit(self._state, {(self._spec.topic, at): offset for at, offset in self._positions.items()})
-
-    def run(self) -> None:
-        """Take steps until the run is stopped, or has reached `until`."""
-        runner = self._runner
-        self._unread()
-        runner.note_begun()
-        if self._state["unfinished"] is not None:
-            self._repeat()
-        if runner.until is not None:
-            runner.goal = runner.goal or _ends(self._unread())
-            self._export_until(runner.goal, time.time())
-            self._log.settle_all()
-            return
-        with closing(Arrivals(runner.client, runner.pause)) as arrivals:
-            while True:
-                self._export_until(*self._await_records(arrivals))
-
-    def _unread(self, ends: dict[int, int] | None = None) -> NativeScan:
-        """Return the records after the positions, and before these ends. Stop if some of them are gone."""
-        scan = self._runner.log_of_topic()
-        topic = self._spec.topic
-        if topic_id(scan) != self._lineage.own_id:
-            raise self._needs_reset(f"topic {topic} was deleted and created again")
-        ranges = []
-        for partition, (first, end) in scan.ranges.items():
-            position = self._positions.get(partition, 0)
-            if position < first:
-                loss = f"offsets {position} to {first - 1} of {topic}-{partition}"
-                raise self._needs_reset(f"retention or DeleteRecords has deleted {loss} before they were exported")
-            if position > end and position > topics.ends(self._runner.topic)[partition]:
-                where = f"{topic}-{partition} up to offset {position}"
-                raise self._needs_reset(f"it has read {where}, and that log ends at {end}")
-            ranges.append((partition, position, end if ends is None else min(end, ends.get(partition, 0))))
-        self._runner.report(lag=topics.lag_of(scan.ranges, self._positions))
-        return scan._native.within([it for it in ranges if it[1] < it[2]])
-
-    def _await_records(self, arrivals: Arrivals) -> tuple[dict[int, int], float]:
-        """Wait until a record has waited for `every`, or the records fill a step. Return their ends, and the time."""
-        due = None
-        chores_at = monotonic()
-        while True:
-            now = time.time()
-            records = self._unread()
-            if not records.ranges:
-                self._state["unread_since"] = now
-                self._runner.note_success()
-            elif due is None:
-                due = monotonic() + self._spec.every
-            if due is not None and (monotonic() >= due or self._runner.is_hurried):
-                return _ends(records), now
-            if monotonic() >= chores_at:
-                if records.ranges and records.estimated_size() >= STEP_BYTES:
-                    return _ends(records), now
-                self._runner.ownership.check()
-                self._log.heartbeat()
-                chores_at = monotonic() + _CHORES
-            if records.ranges:
-                self._runner.pause(min(_POLL, self._spec.every))
-            else:
-                arrivals.wait(self._runner.positions)
-
-    def _export_until(self, ends: dict[int, int], ends_at: float) -> None:
-        """Take steps up to these offsets, which were the ends of the topic at that time."""
-        while (records := self._unread(ends)).ranges:
-            step = self._reader.read(records)
-            self._check_tombstones(step)
-            rows = self._prepared(step)
-            rejected = self._send_rejected(records, step)
-            for partition, end in to_saved(step.ends).items():
-                # A step that repeats a part of an earlier one must not set these offsets back.
-                self._state["offsets"][partition] = max(end, self._state["offsets"].get(partition, 0))
-            self._state["unfinished"] = to_saved(dict.fromkeys(step.ends, 0) | self._positions)
-            steps_of_earlier_sites = len(self._lineage.failovers) * STEPS_PER_FAILOVER
-            self._state["step"] = max(self._state["step"], steps_of_earlier_sites) + 1
-            self._commit()
-            self._runner.count(rejected=rejected)
-            if all((self._positions | step.ends).get(at, 0) >= end for at, end in ends.items()):
-                self._state["unread_since"] = ends_at
-            self._write(step, rows)
-
-    def _repeat(self) -> None:
-        """Write the rows of the last step again. Its rejected records are in their topic already."""
-        ends = from_saved(self._state["offsets"])
-        records = self._unread(ends)
-        # A broker that has just started may not show all committed records yet.
-        while any((self._positions | _ends(records)).get(at, 0) < end for at, end in ends.items()):
-            if any(topics.ends(self._runner.topic).get(at, 0) < end for at, end in ends.items()):
-                raise self._needs_reset(f"topic {self._spec.topic} ends before the offsets of its last step")
-            self._runner.pause(_POLL)
-            records = self._unread(ends)
-        step = self._reader.read(records, is_whole=True)
-        self._write(step, self._prepared(step))
-
-    def _prepared(self, step: Step) -> pa.Table | None:
-        """Return the rows that a step writes, and note their columns in the state."""
-        if step.misfits.num_rows and self._spec.errors == "raise":
-            partition, offset, reason = (column[0].as_py() for column in step.misfits.columns)
-            record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
-            advice = f'Change the schema, or let errors="reject" put such records into {self._spec.rejected_topic}'
-            problem = f"{self._runner.title} cannot write {record}, because {reason}"
-            # A rejected tombstone would leave its row in the table for good.
-            raise errors.JobError(problem if reason.startswith(deletions.LACKS_KEY) else f"{problem}. {advice}")
-        if step.rows is None:
-            return None
-        rows = self._target.prepared(step.rows, self._state)
-        earlier = [it for it in columns.from_text(self._state["fields"]) if it.name not in rows.column_names]
-        self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
-        self._state["value_format"] = self._reader.decided_format
-        return rows
-
-    def _send_rejected(self, records: NativeScan, step: Step) -> int:
-        """Send the records that do not fit, unless an earlier attempt has committed them. Return their number."""
-        if not step.misfits.num_rows:
-            return 0
-        saved = from_saved(self._state["offsets"])
-        positions = zip(step.misfits["partition"].to_pylist(), step.misfits["offset"].to_pylist(), strict=True)
-        misfits = step.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
-        if misfits.num_rows:
-            topic = self._spec.rejected_topic
-            self._log.create(topic)
-            self._log.send(topic, self._reader.rejections(records, misfits))
-            self._runner.log_once("rejected", f"has put a record into {topic}, because {misfits['reason'][0]}")
-        count: int = misfits.num_rows
-        return count
-
-    def _check_tombstones(self, step: Step) -> None:
-        """Stop if compaction may have removed a tombstone for a key that the table has."""
-        if not self._spec.key or not step.has_gaps or self._state["fields"] is None:
-            return
-        configs = topics.configs_of(self._runner.client, self._spec.topic)
-        if "compact" in configs.get("cleanup.policy", ""):
-            kept = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000
-            if time.time() > self._state["unread_since"] + kept:
-                problem = f"it lags by more than min.compaction.lag.ms and delete.retention.ms of {self._spec.topic}"
-                effect = "with clear=True, it writes the table again"
-                raise self._runner.needs_reset(f"{problem}, so compaction may have removed tombstones", effect)
-
-    def _write(self, step: Step, rows: pa.Table | None) -> None:
-        """Write the rows of the saved step, and save that it is finished."""
-        positions = self._positions | step.ends
-        self._target.write(rows, self._state, positions)
-        self._positions = positions
-        if self._state["fields"] is None:
-            # The target has no row yet, and so may have no offsets.
-            self._state["first"] = to_saved(positions)
-        if rows is not None:
-            self._runner.newest = newest_rows(visible(rows))
-        self._runner.count(read=step.record_count, written=0 if rows is None else rows.num_rows)
-        self._state["unfinished"] = None
-        self._commit()
-        self._runner.note_success()
-
-
-def _ends(records: NativeScan) -> dict[int, int]:
-    return {partition: end for partition, _, end in records.ranges}
+    def _clear(self, *, has_topic: bool) -> None:
+        if has_topic:
+            partitions = list(topics.ends(self.client.topic(self.spec.topic)))
+            self.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
+        else:
+            self.new_target().clear(None, [])

@@ -51,7 +51,7 @@ class ExportSpec:
     storage_options: dict[str, str] = field(repr=False)
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid combinations."""
         self.job.check_name()
         problems = [
             (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
@@ -86,6 +86,12 @@ class ExportSpec:
         """The topic for the records that do not fit."""
         return f"{self.name}-rejected"
 
+    def topic_options(self) -> list[str]:
+        """Return the given options that apply only to a topic."""
+        given = [name for name in ("schema", "partitions") if getattr(self, name) is not None]
+        defaults = {"key_format": "text", "value_format": "auto", "errors": "raise", "start": "earliest"}
+        return given + [name for name, default in defaults.items() if getattr(self, name) != default]
+
     def settings(self) -> dict[str, Any]:
         """Return what decides which rows are in which file. It must not change while a state exists."""
         return {"topic": self.topic, "format": self.format, "partition_by": self.folder_names, "key": self.key}
@@ -112,15 +118,21 @@ class ExportState(State, total=False):
     # A time, in seconds since 1970, at which the topic had no record after the offsets.
     unread_since: float
 
+    # Checkpoints written by earlier releases lack the remaining fields.
+
+    # The offsets before which the target is known to have all rows.
+    finished: dict[str, int]
+    # The number of Parquet files in the finished steps.
+    files: int
+    # Whether the last step names its directories as Hive does. A repeat must use the same names.
+    hive_paths: bool
+    # With a key: the paths of the declared columns, and the offsets up to which added columns are filled in.
+    declared: list[str]
+    backfill: dict[str, int]
+    # Set by `reset(start=...)`: the next run starts at `first`, whatever the target contains.
+    is_reset: bool
+    # Whether the source is a view or captured table. Then the only other fields are `settings` and `target`.
+    is_table: bool
+
 
 FORMAT = StateFormat[ExportState]("export-1")
-
-
-def to_saved(offsets: dict[int, int]) -> dict[str, int]:
-    """Return offsets as a state has them."""
-    return {str(partition): offset for partition, offset in offsets.items()}
-
-
-def from_saved(offsets: dict[str, int]) -> dict[int, int]:
-    """Return the offsets of a state."""
-    return {int(partition): offset for partition, offset in offsets.items()}

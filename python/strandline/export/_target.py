@@ -1,61 +1,80 @@
-"""What the two formats of an export have in common."""
+"""The interface between the export of a topic and its two output formats."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Literal
 
 from strandline.export._specs import OWN
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     import pyarrow as pa
 
+    from strandline._jobs.cursor import InputCursor
     from strandline._jobs.origins import Lineage
+    from strandline._jobs.runner import BaseRunner
     from strandline.export._specs import ExportSpec, ExportState
+
+# What a run starts from: a checkpoint, nothing, `reset()`, or `reset(start=...)`.
+Startup = Literal["checkpoint", "new", "reset", "position"]
+
+REBUILD = "call reset(clear=True) to empty the target and start over"
 
 
 class Overtaken(Exception):
-    """Another process has written to the target since this one read it, so the step was not written."""
+    """Another process wrote to the target after this one read it, so the micro-batch was not written."""
+
+
+class UnclassifiedFailure(OSError):
+    """A failure that may or may not recur once the target is reopened. It is retried a few times."""
 
 
 class Target(ABC):
-    """Where an export writes. A step first commits the state, and then calls `write`."""
+    """Where the export of a topic writes. A micro-batch commits its checkpoint first, and then calls `write`."""
 
-    def __init__(self, spec: ExportSpec, pause: Callable[[float], object]) -> None:
-        """Create it; sends no request. `pause` is called between files, and may raise to end a step."""
+    def __init__(self, spec: ExportSpec, runner: BaseRunner[Any]) -> None:
+        """Create it."""
         self.spec = spec
-        self.pause = pause
-
-    @abstractmethod
-    def check_access(self) -> None:
-        """Send a first request."""
+        self.runner = runner
 
     @abstractmethod
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
         """Return the offsets before which the target has all rows. This changes nothing."""
 
     @abstractmethod
-    def resume(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
-        """Return the offsets at which a run continues. Refuse a target that does not belong to the state.
+    def resume(self, state: ExportState, cursor: InputCursor, startup: Startup) -> None:
+        """Verify the target against the checkpoint, and set the cursor's positions.
 
-        It may change the state, which the run commits next. That state still has its saved id and offsets.
+        It may change `state`, which the run commits next, and whose offsets are not rewound for a failover yet.
         """
 
     @abstractmethod
-    def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
-        """Return rows in the types that are written. Raises `ValueError` for a type that the target cannot keep."""
+    def columns(self, state: ExportState) -> pa.Schema:
+        """Return the columns that the target already has."""
 
     @abstractmethod
-    def write(self, rows: pa.Table | None, state: ExportState, ends: dict[int, int]) -> None:
-        """Write the rows of the state's last step, which has read up to these offsets."""
+    def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
+        """Convert rows to the types that are written. Raises `ValueError` for a type that the target cannot store."""
+
+    @abstractmethod
+    def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
+        """Write the rows of the checkpoint's last micro-batch, which has read up to `ends`."""
 
     @abstractmethod
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
         """Delete what the export has written."""
 
+    def would_duplicate(self, problem: str, restart: object) -> ValueError:
+        """Return the error for a target that contains output which the checkpoint does not account for."""
+        keep = f"reset(start={restart!r}) to keep the existing rows and append from there"
+        return ValueError(f"{problem}, so rows could be duplicated or skipped: {REBUILD}, or {keep}")
+
+    def warn_of_existing_rows(self) -> None:
+        """Warn that the export starts on a target that is not empty."""
+        problem = f"found rows in {self.spec.target} that its checkpoint does not cover, and keeps them"
+        self.runner.log_once("existing rows", f"{problem}. Use an empty target if they may be duplicates or stale")
+
 
 def visible(rows: pa.Table) -> pa.Table:
-    """Return rows without the columns that only the export uses."""
+    """Return rows without the export's internal columns."""
     return rows.select([name for name in rows.column_names if not name.startswith(OWN)])

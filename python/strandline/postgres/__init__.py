@@ -117,37 +117,41 @@ class Capture(BaseJob[PipelineStatus]):
 
 
 class Sink(BaseJob[PipelineStatus]):
-    """The records of a topic, written to a PostgreSQL table exactly once.
+    """A job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
 
-    It is created by `Cluster.sink` and `Client.sink`, which take the arguments after `client`. The table is the
-    schema: each column gets the text of the field with its name, and the server parses that text.
+    Create one with `Cluster.sink` or `Client.sink`. Columns are matched by name, and PostgreSQL parses each value.
 
     Parameters
     ----------
     client : Cluster or Client
+        The cluster that contains the source.
     name : str
-        Its row in the table `strandline_state`, and the group that shows its lag.
+        The job's name. A sink resumes from the checkpoint of the last run with this name.
     topic : str or Topic
+        The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+        captured table supplies its own columns and key.
     url : str
-        The database, as libpq takes it.
+        A libpq connection string, such as "postgresql://bi@dwh/bi".
     table : str
-        `table` or `schema.table`. It must exist.
+        The target, as `table` or `schema.table`. The sink never creates or alters it.
     key : str or list of str, optional
-        The columns of a unique index. With them a record is an upsert, and a tombstone or Debezium's `d` is a delete.
-        Without them each record is a new row.
+        The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
+        deletes its row. By default each record of a topic is inserted.
     columns : list of str, or dict of str to str, optional
-        The columns to write, as in `Topic.scan`: ``{"user_id": "userId", "at": "timestamp"}``. Other fields are
-        ignored, and other columns get their defaults. By default a field without a column stops the sink.
+        The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
+        fields are ignored, and other columns get their defaults. By default a field without a column stops
+        the sink.
     key_format : str, default "auto"
-        The format of the records' keys, as in `Topic.scan`. "auto" is "schema" if they have one, and otherwise "text".
+        The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
     value_format : {"auto", "json", "schema", "debezium"}, default "auto"
-        "auto" is "schema" for Avro and Protobuf, and otherwise "json".
+        The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
     errors : {"raise", "reject"}, default "raise"
-        Whether a record that does not fit stops the sink, or goes to the table `strandline_rejected`.
+        Whether an invalid record in a topic stops the sink, or is written to the table
+        `strandline_rejected`.
     start : position, default "earliest"
-        Where a sink without a state begins, as in `Topic.scan`.
+        Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
     batch_rows : int, default 250000
-        The most offsets in one transaction.
+        The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
     """
 
     _kind = "sink"
@@ -171,9 +175,9 @@ class Sink(BaseJob[PipelineStatus]):
         """Check the arguments; sends no request."""
         if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
             advice = f"use export({name!r}, topic, {str(url)!r}) to write Parquet files or a Delta table there"
-            raise ValueError(f"sink {name!r}: {url} is no database: {advice}")
+            raise ValueError(f"sink {name!r}: {url} is not a database URL: {advice}")
         if not table:
-            raise TypeError(f"sink {name!r} needs table=, the table of the database that it writes")
+            raise TypeError(f"sink {name!r} needs table=, the name of the target table")
         _check_libraries("a sink")
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _listed(columns)}
@@ -215,10 +219,28 @@ class Sink(BaseJob[PipelineStatus]):
     def _reads(self) -> set[str]:
         return {self._spec.topic}
 
-    def reset(self) -> None:
-        """Stop it wherever it runs, and delete its state. The rows stay, so without `key` the next run doubles them."""
+    def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
+        """Stop the sink wherever it runs, and discard its checkpoint.
+
+        Existing rows stay unless `clear` is set, so the sink of a topic without `key` inserts them again. The sink of a
+        view or captured table takes a new snapshot.
+
+        Parameters
+        ----------
+        start : position, optional
+            Where the next run starts in the topic. Defaults to the sink's `start`. Not supported for a view or captured
+            table.
+        clear : bool, default False
+            Also delete rows. For a topic, this deletes **all** rows of the table. For a view or captured table, it
+            deletes only those that the sink has written.
+
+        Raises
+        ------
+        PipelineError
+            If the database is inaccessible.
+        """
         self._stop_earlier()
-        self._new_runner(None).reset()
+        self._new_runner(None).reset(start, clear=clear)
 
     def __repr__(self) -> str:
         """Show the name, the topic and the table."""

@@ -8,7 +8,7 @@ from strandline.errors import PipelineError
 from strandline.postgres._database import one, quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import SinkSpec
@@ -44,15 +44,22 @@ def _can_save(db: Connection, spec: SinkSpec, state: str) -> bool:
     return bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name)) or not _grant(db, state, ["INSERT"])
 
 
-def check_permissions(db: Connection, spec: SinkSpec, target: Target) -> None:
-    """Refuse a role with which no step could succeed."""
+def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_tables: Iterable[str] = ()) -> None:
+    """Reject a role with which no micro-batch could succeed. `more_tables` are further bookkeeping tables."""
     role = quoted(db.info.user)
     state, rejected = (quoted(target.schema, name) for name in ("strandline_state", "strandline_rejected"))
     statements = [_grant(db, quoted(target.schema, target.name), ["INSERT"])]
     has_state, has_rejected = (one(db, "SELECT to_regclass($1) IS NOT NULL", name) for name in (state, rejected))
     if has_state and not _can_save(db, spec, state):
         statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
-    if not (has_state and has_rejected) and not one(db, "SELECT has_schema_privilege($1, 'CREATE')", target.schema):
+    must_create = not (has_state and has_rejected)
+    for name in more_tables:
+        table = quoted(target.schema, name)
+        if one(db, "SELECT to_regclass($1) IS NOT NULL", table):
+            statements.append(_grant(db, table, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
+        else:
+            must_create = True
+    if must_create and not one(db, "SELECT has_schema_privilege($1, 'CREATE')", target.schema):
         statements.append(f"GRANT CREATE ON SCHEMA {quoted(target.schema)} TO {role}")
     if target.is_staged and not one(db, "SELECT has_database_privilege(current_database(), 'TEMPORARY')"):
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
@@ -64,7 +71,7 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target) -> None:
 def _later_grants(db: Connection, spec: SinkSpec, target: Target, has_rejected: bool) -> list[str]:
     """Return the statements for permissions that only some records need."""
     statements = []
-    if spec.key:
+    if target.key:
         statements.append(_grant(db, quoted(target.schema, target.name), ["SELECT", "UPDATE", "DELETE"]))
     if spec.errors == "reject" and has_rejected:
         statements.append(_grant(db, quoted(target.schema, "strandline_rejected"), ["INSERT"]))
@@ -78,9 +85,9 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
     for name, owner, other_oid, other, state, is_readable in db.execute(_FOREIGN_KEYS, [target.oid]).fetchall():
         if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
-            problem = f"may stop for good at the foreign key {name} between {table} and {other}"
+            problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
             reason = "sinks do not write rows in the order that it needs"
             yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
-    for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if spec.key else ():
+    for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if target.key else ():
         problem = f"does not update the rows of the child table {child}, but its deletes reach them"
         yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"

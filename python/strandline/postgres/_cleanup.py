@@ -15,8 +15,8 @@ import psycopg
 from strandline._base.clock import monotonic
 from strandline._jobs.identity import JobId
 from strandline._sql.capture_state import FORMAT
-from strandline.postgres import _source as source
-from strandline.postgres._database import connection_options, one, quoted, reason, table_name
+from strandline.postgres import _replica as replicas, _source as source
+from strandline.postgres._database import SCHEMA_OF, connection_options, one, quoted, reason, table_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -87,5 +87,7 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         if listed is not None and listed["owner"] and run and run != listed["owner"]:
             LOG.warning("keeping the checkpoint of %s, because a run on another cluster has written it", job.title)
             return
+        if schema := one(db, SCHEMA_OF, f"{prefix}strandline_state"):
+            replicas.forget(db, schema, name)
         for own in existing:
             db.execute(f"DELETE FROM {prefix}{own} WHERE name = $1", [name])

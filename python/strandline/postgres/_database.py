@@ -39,6 +39,7 @@ _LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000
 # The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
 # a slot that another backend holds, and a standby that has not been promoted yet.
 _PASSING = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
+SCHEMA_OF = "SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass($1)"
 
 
 def quoted(*names: str) -> str:

@@ -50,6 +50,11 @@ class SinkSpec:
         ]
         _refuse(f"sink {self.name!r}", problems)
 
+    def topic_options(self) -> list[str]:
+        """Return the given options that apply only to a topic."""
+        defaults = {"key_format": "auto", "value_format": "auto", "errors": "raise", "start": "earliest"}
+        return [name for name, default in defaults.items() if getattr(self, name) != default]
+
 
 @dataclass(frozen=True)
 class CaptureSpec:

@@ -6,7 +6,7 @@ compares the keys. So do the rows of a table with a `timestamp`, whose own parse
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import SinkSpec
 
-_STAGE = "pg_temp.strandline_stage"
+STAGE = "pg_temp.strandline_stage"
 _COPIED_ROWS = 16_384
 # A TRUNCATE of the temporary table costs about as much as passing over so many dead rows for some writes.
 STALE_ROWS = 2000
@@ -36,7 +36,7 @@ WITH RECURSIVE typed AS (
 SELECT attname, type::bigint,
     format_type(CASE type WHEN 1114 THEN 1184 ELSE type END, modifier)
         || CASE attcollation WHEN 0 THEN '' ELSE ' COLLATE ' || attcollation::regcollation END,
-    typcategory = 'A', attgenerated <> '', attidentity = 'a'
+    typcategory = 'A', attgenerated <> '', attidentity = 'a', attnum, attnotnull
 FROM typed JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type AND typtype <> 'd'
 WHERE attrelid = $1::oid AND NOT attisdropped ORDER BY attnum"""
 _UNIQUE = """
@@ -55,6 +55,8 @@ class Column(NamedTuple):
     is_array: bool
     is_generated: bool
     is_always_identity: bool
+    number: int
+    is_required: bool
 
 
 @dataclass(frozen=True)
@@ -75,44 +77,61 @@ class Target:
 
 
 def oid_of(db: Connection, table: str) -> int | None:
-    """Return the id of a table, which changes if the table is created again."""
+    """Return the id of a table, which changes if the table is recreated."""
     oid: int | None = one(db, "SELECT to_regclass($1)::oid::bigint", table_name(table))
     return oid
 
 
-def describe(db: Connection, spec: SinkSpec) -> Target | None:
-    """Return the table of a sink, if it exists. Refuse one that does not fit the arguments."""
+def describe_all(db: Connection, spec: SinkSpec) -> Target | None:
+    """Return a sink's table with all its writable columns and no key, if it exists."""
     if (oid := oid_of(db, spec.table)) is None:
         return None
     query = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $1::oid"
     [(schema, name)] = db.execute(query, [oid]).fetchall()
     columns = [Column(*row) for row in db.execute(_COLUMNS, [oid])]
-    writable = [column.name for column in columns if not column.is_generated]
+    return Target(oid, schema, name, columns, [column for column in columns if not column.is_generated], [])
+
+
+def describe(db: Connection, spec: SinkSpec) -> Target | None:
+    """Return the table for a topic, if it exists. Reject one that does not match `columns` and `key`."""
+    if (target := describe_all(db, spec)) is None:
+        return None
+    writable = [column.name for column in target.written]
     problem = f"sink {spec.name!r} cannot write table {spec.table}"
-    if missing := [it for it in [*(spec.columns or ()), *spec.key] if it not in writable]:
-        raise PipelineError(f"{problem}: {missing[0]!r} is none of the columns that take values: {', '.join(writable)}")
-    if spec.key and {*spec.key} not in [{*names} for (names,) in db.execute(_UNIQUE, [oid])]:
-        statement = f"CREATE UNIQUE INDEX ON {quoted(schema, name)} ({', '.join(map(quoted, spec.key))})"
-        raise PipelineError(f"{problem}: key= must match a unique index that is not deferrable. Run {statement}")
-    written = [column for column in columns if column.name in (spec.columns or writable)]
-    return Target(oid, schema, name, columns, written, spec.key)
+    if missing := [name for name in [*(spec.columns or ()), *spec.key] if name not in writable]:
+        raise PipelineError(f"{problem}: {missing[0]!r} is not among its writable columns: {', '.join(writable)}")
+    written = [column for column in target.written if column.name in (spec.columns or writable)]
+    target = replace(target, written=written, key=spec.key)
+    if spec.key and (statement := missing_index(db, target)) is not None:
+        raise PipelineError(
+            f"{problem}, because key= must match a unique index that is not deferrable: run {statement}"
+        )
+    return target
+
+
+def missing_index(db: Connection, target: Target) -> str | None:
+    """Return the statement that creates a unique index on the key, unless the table has one."""
+    if {*target.key} in [{*names} for (names,) in db.execute(_UNIQUE, [target.oid])]:
+        return None
+    return f"CREATE UNIQUE INDEX ON {quoted(target.schema, target.name)} ({', '.join(map(quoted, target.key))})"
 
 
 def create_stage(db: Connection, target: Target) -> None:
     """Create the temporary table for these columns, if they need it."""
     if target.is_staged:
         columns = ", ".join(f"c{at} {column.staged}" for at, column in enumerate(target.written))
-        db.execute(f"DROP TABLE IF EXISTS {_STAGE}")
-        db.execute(f"CREATE TABLE {_STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
+        db.execute(f"DROP TABLE IF EXISTS {STAGE}")
+        db.execute(f"CREATE TABLE {STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
 
 
 def truncate_stage(db: Connection, target: Target) -> None:
     """Free the temporary table of the rows of earlier writes in the same transaction."""
     if target.is_staged:
-        db.execute(f"TRUNCATE {_STAGE}")
+        db.execute(f"TRUNCATE {STAGE}")
 
 
-def _copy(db: Connection, destination: str, rows: pa.Table) -> None:
+def copy_rows(db: Connection, destination: str, rows: pa.Table) -> None:
+    """Copy text columns into a table, which may be followed by a column list."""
     # Each text is quoted, so only a null is an empty field.
     options = pyarrow.csv.WriteOptions(include_header=False)
     with db.cursor().copy(f"COPY {destination} FROM STDIN (FORMAT csv)") as copy:
@@ -133,12 +152,12 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
         db.execute("SAVEPOINT part")
         statements = []
         if target.is_staged:
-            _copy(db, _STAGE, rows.select([*staged, "deleted", "turn"]))
+            copy_rows(db, STAGE, rows.select([*staged, "deleted", "turn"]))
             statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
-            statements += [] if is_last else [f"DELETE FROM {_STAGE}"]
+            statements += [] if is_last else [f"DELETE FROM {STAGE}"]
         else:
             names = ", ".join(quoted(column.name) for column in target.written)
-            _copy(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
+            copy_rows(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
         db.execute("; ".join([*statements, "RELEASE part"]))
     except psycopg.Error as error:
         if not (error.sqlstate or "").startswith(("22", "23")):
@@ -154,9 +173,9 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     staged = {column.name: f"c{at}" for at, column in enumerate(target.written)}
     insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
-        return [f"{insert} {_STAGE}"]
+        return [f"{insert} {STAGE}"]
     keys = ", ".join(staged[name] for name in target.key)
-    last = f"(SELECT DISTINCT ON ({keys}) * FROM {_STAGE} ORDER BY {keys}, turn DESC) s"
+    last = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
     matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
     deletes = [f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}"] if has_deletes else []
     others = [quoted(it.name) for it in target.written if it.name not in target.key and not it.is_always_identity]

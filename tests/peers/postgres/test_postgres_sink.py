@@ -14,7 +14,9 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.run import Run
-from strandline.postgres import _rows as rows, _sink as sink, _target as target
+from strandline.postgres import _rows as rows, _target as target
+from strandline.postgres._sink_state import Checkpoint, Claim
+from support.advice import failure, follow_reset, statement_in
 from support.postgres import PASSWORD, Database
 from support.waiting import until
 
@@ -72,7 +74,7 @@ def test_columns_choose_fields_and_parts_of_the_record(case: Case) -> None:
     case.cluster.create_topic(case.name, retention_ms=-1)
     with case.cluster.producer() as producer:
         producer.send(case.name, {"userId": 7, "other": 1}, key="é", timestamp=1_500)
-    case.refuses("'nope' is none of the columns", columns=["nope"])
+    case.refuses("'nope' is not among its writable columns", columns=["nope"])
     case.run(columns={"user_id": "userId", "at": "timestamp", "k": "key", "place": "offset"})
     assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.timezone.utc), "é", 0, "basic")]
 
@@ -105,8 +107,7 @@ def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
 def test_the_last_record_of_a_key_decides(case: Case) -> None:
     case.db("CREATE DOMAIN named AS text NOT NULL; CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, v named)")
     case.send({"id": 1, "v": "a"}, {"id": 2, "v": "a"}, {"id": 3, "v": "a"})
-    case.refuses("CREATE UNIQUE INDEX", key="id")
-    case.db("ALTER TABLE t ADD PRIMARY KEY (id)")
+    case.db(statement_in(failure(case.sink(key="id"), "CREATE UNIQUE INDEX")))
     case.run(key="id")
     case.send({"id": 1, "v": "b"}, None, {"id": "01", "v": "c"}, key="1")
     case.send({"id": 2, "v": "b"}, None, key={"id": 2})
@@ -194,12 +195,12 @@ def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypat
     case.run()
     case.send({"id": 2})
     case.cluster.admin().delete_records({sl.TopicPartition(case.name, 0): 2})
-    case.refuses(r"offset 1 of .* is not in the log.*reset\(\)")
+    case.refuses(r"has deleted offsets 1 to 1 of .*reset\(start=")
     case.cluster.admin().delete_topics([case.name])
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError):
         case.run()
     case.cluster.create_topic(case.name, cleanup_policy="compact")
-    case.refuses(r"created again.*reset\(\)")
+    case.refuses(r"recreated.*reset\(start=")
     case.sink().reset()
     case.run(key="id")
     # After two quiet days, a young record shows that no tombstone is missing, and an old one does not.
@@ -209,7 +210,37 @@ def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypat
     case.db("UPDATE strandline_state SET unread_since = unread_since - 2 * 86400")
     with case.cluster.producer() as producer:
         producer.send(case.name, {"id": 4}, key="4", timestamp=int(time.time() - 2 * 86400) * 1000)
-    case.refuses(r"removed tombstones.*reset\(\)", key="id")
+    keyed = case.sink(key="id")
+    follow_reset(keyed, failure(keyed, "removed tombstones"), "clear")
+    assert case.rows() == [(3,), (4,)]
+
+
+@pytest.mark.parametrize("argument", ["start", "clear"])
+@pytest.mark.parametrize("event", ["expired", "recreated"])
+def test_the_recommended_reset_recovers_lost_offsets(case: Case, event: str, argument: str) -> None:
+    case.db("CREATE TABLE t (id int)")
+    case.send({"id": 1})
+    case.run()
+    case.send({"id": 2})
+    if event == "expired":
+        case.cluster.admin().delete_records({sl.TopicPartition(case.name, 0): 2})
+    else:
+        case.cluster.topic(case.name).delete()
+    case.send({"id": 3})
+    follow_reset(case.sink(), failure(case.sink(), "deleted"), argument)
+    assert case.rows() == ([(1,), (3,)] if argument == "start" else [(3,)])
+
+
+@pytest.mark.parametrize("argument", ["", "clear"])
+def test_the_recommended_reset_switches_to_another_topic(case: Case, argument: str) -> None:
+    case.send({"id": 1, "tags": [1]})
+    case.db(statement_in(failure(case.sink(), "CREATE TABLE")).replace("<type>", "int", 1).replace("<type>", "int[]"))
+    case.refuses("make column tags jsonb")
+    case.db("ALTER TABLE t ALTER tags TYPE jsonb USING to_jsonb(tags)")
+    case.run()
+    other = case.cluster.sink(case.name, case.cluster.create_topic(f"{case.name}-2"), case.db.url, table="t")
+    follow_reset(other, failure(other, "its topic was"), argument)
+    assert case.rows() == ([] if argument else [(1, [1])])
 
 
 def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,15 +272,14 @@ def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.M
 def test_a_commit_without_an_answer_counts_once(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
-    count = sink.SinkRunner._count_committed
+    count = Claim.note_committed
 
-    def losing(runner: sink.SinkRunner) -> None:
-        if runner._pending is not None:
-            monkeypatch.setattr(sink.SinkRunner, "_count_committed", count)
-            runner._offsets = {0: 0}
+    def losing(claim: Claim, _checkpoint: Checkpoint) -> None:
+        if claim._pending is not None:
+            monkeypatch.setattr(Claim, "note_committed", count)
             raise psycopg.OperationalError("the connection is lost")
 
-    monkeypatch.setattr(sink.SinkRunner, "_count_committed", losing)
+    monkeypatch.setattr(Claim, "note_committed", losing)
     assert (case.run().written, case.rows()) == (1, [(1,)])
 
 
@@ -315,6 +345,8 @@ def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, capl
     case.send({"id": 1, "of": 1})
     case.refuses("Drop the foreign key", key="id")
     assert "run ALTER TABLE child NO INHERIT" in caplog.text
+    case.db("; ".join({statement_in(message) for message in caplog.messages if "run ALTER" in message}))
+    assert case.run(key="id").written == 1
 
 
 def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: pytest.LogCaptureFixture) -> None:
@@ -362,6 +394,7 @@ def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> N
     with pytest.raises(sl.PipelineError, match="has no column 'email'"):
         live.wait(60)
     assert case.rows() == [(1, "a")]
+    assert case.run(columns={"id": "id", "email": "contact"}, **copy).written == 1
     capture.reset()
 
 

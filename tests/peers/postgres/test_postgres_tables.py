@@ -56,7 +56,7 @@ def test_a_captured_table_has_the_types_of_the_database_in_sql(case: Case) -> No
     assert times == [("0044-03-15 (BC) 00:00:00+00",), ("2026-03-01 00:00:00+00",), ("infinity",), (None,)]
     case.after("UPDATE t SET c7 = 1 / 3.0 WHERE id = 4")
     assert case.cluster.sql(f"SELECT count(*) FROM {case.name}.t").fetchall() == [(4,)]
-    with pytest.raises(sl.JobError, match=r"column c7 .*\(0.33333333333333333333 is no DECIMAL"):
+    with pytest.raises(sl.JobError, match=r"column c7 .*\(0.33333333333333333333 is not a DECIMAL"):
         case.cluster.sql(f"SELECT max(c7) FROM {case.name}.t").fetchall()
 
 
@@ -68,7 +68,7 @@ def test_a_plain_numeric_needs_a_cast_for_a_product_and_a_scale_for_a_long_fract
     product = f"SELECT price::DECIMAL(38, 2) * rate::DECIMAL(38, 6) FROM {case.name}.t"
     assert case.cluster.sql(product).fetchall() == [(300,)]
     case.after("UPDATE t SET rate = 1 / 3.0")
-    with pytest.raises(sl.JobError, match="is no DECIMAL"):
+    with pytest.raises(sl.JobError, match="is not a DECIMAL"):
         case.cluster.sql(product).fetchall()
     case.after("ALTER TABLE t ALTER rate TYPE numeric(12, 6)")
     assert case.cluster.sql(f"FROM {case.name}.t").fetchall() == [(1, 200, Decimal("0.333333"))]

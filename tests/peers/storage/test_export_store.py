@@ -14,6 +14,7 @@ import strandline as sl
 from support.lakes import Lake, delta_rows
 from support.seaweed import Seaweed
 from support.store_proxy import Fault, store_proxy
+from support.waiting import until
 
 SHOPS = ["a/b", "Grüße 100%", "c"]
 
@@ -53,6 +54,26 @@ def test_failing_requests_lose_and_double_nothing(
         lake.export(**options).reset(clear=True)
         assert lake.run(**options).written == 24
         assert read(lake, s3).select("n", "shop").sort("n").rows() == expected
+
+
+@pytest.mark.parametrize("methods", [{"PUT"}, {"PUT", "GET", "HEAD"}], ids=["writes", "all"])
+def test_a_delta_export_outlasts_an_outage(
+    cluster: sl.Cluster, s3: Seaweed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: set[str]
+) -> None:
+    # An outage must not depend on the few retries for unclassified errors, nor on those inside deltalake.
+    monkeypatch.setattr("strandline.export._runner._RETRIES", 0)
+    lake = Lake(cluster, f"s3://bucket/{tmp_path.name}", "delta")
+    lake.send([1])
+    with store_proxy(s3.endpoint) as proxy:
+        options = {**s3.options(), "aws_endpoint": proxy.url}
+        with lake.export(key="n", every="10ms", storage_options=options).start() as run:
+            until("the first row is written", lambda: run.status().written == 1)
+            proxy.choose = lambda method, _path: Fault.REFUSED if method in methods else Fault.NONE
+            lake.send([2])
+            until("deltalake has given up", lambda: run.status() and proxy.faults[Fault.REFUSED] > 24)
+            proxy.recover()
+            until("the second row is written", lambda: run.status().written == 2)
+    assert sorted(read(lake, s3)["n"]) == [1, 2]
 
 
 def test_a_large_file_is_uploaded_in_parts(cluster: sl.Cluster, s3: Seaweed, tmp_path: Path) -> None:

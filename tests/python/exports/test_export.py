@@ -57,7 +57,7 @@ def test_only_committed_records_are_rows(lake: Lake) -> None:
 
 
 def test_any_text_is_safe_as_the_name_of_a_folder(lake: Lake) -> None:
-    texts = TEXTS + [""] * (lake.format == "parquet")
+    texts = [*TEXTS, "5 €", "दिल्ली"]
     lake.send({"n": n, "shop": text} for n, text in enumerate(texts))
     lake.run(schema={"n": pa.int64(), "shop": pa.string()}, partition_by="shop")
     assert lake.rows().sort_by("n")["shop"].to_pylist() == texts
@@ -180,7 +180,7 @@ def test_records_that_were_deleted_before_their_export_stop_it(lake: Lake) -> No
     lake.send([3, 4], partition=0)
     lake.cluster.admin().delete_records({(lake.topic.name, 0): 3})
     with pytest.raises(
-        sl.JobError, match=f"has deleted offsets 2 to 2 of {lake.topic.name}-0 before they were exported"
+        sl.JobError, match=f"has deleted offsets 2 to 2 of {lake.topic.name}-0 before they were processed"
     ):
         lake.run()
 
@@ -202,7 +202,7 @@ def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: p
         assert lake.paths() == []
         monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
         monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
-        monkeypatch.setattr("strandline.export._runner.STEP_BYTES", 1)
+        monkeypatch.setattr("strandline.export._topic_steps.STEP_BYTES", 1)
         until("it has written them", lambda: live.status().written == 4)
     assert len(lake.paths()) == 2
     monkeypatch.undo()
@@ -257,14 +257,14 @@ def test_a_wrong_target_is_named(lake: Lake, tmp_path: Path, monkeypatch: pytest
 
 @pytest.mark.parametrize("target", ["lake/sales", "./sales", "s3://shop/sales"])
 def test_a_sink_to_a_folder_points_to_export(cluster: sl.Cluster, target: Any) -> None:
-    with pytest.raises(ValueError, match=r"is no database: export\("):
+    with pytest.raises(ValueError, match=r"is not a database URL: use export\("):
         cluster.sink("s", "sales", target)  # type: ignore[call-arg]
 
 
 @pytest.mark.parametrize("kind", [pa.timestamp("ns"), pa.time64("us"), pa.list_(pa.timestamp("ns", "UTC"))])
 def test_delta_refuses_a_type_that_it_cannot_keep(table: Lake, kind: pa.DataType) -> None:
     table.send([1])
-    with pytest.raises(sl.JobError, match=r"column 'at' has the type .*, which Delta cannot keep"):
+    with pytest.raises(sl.JobError, match=r"column 'at' has the type .*, which Delta cannot store"):
         table.run(schema={"n": pa.int64(), "at": kind})
 
 

@@ -99,12 +99,17 @@ class Site:
 
 
 def row_of(kind: type[jobs.Kind]) -> object:
-    return pytest.param(kind, id=kind.__name__, marks=[pytest.mark.peer] if kind.needs_postgres else [])
+    marks = [pytest.mark.peer] if kind.needs_postgres else []
+    if kind in jobs.LONG:
+        marks.append(pytest.mark.long)
+    return pytest.param(kind, id=kind.__name__, marks=marks)
 
 
 def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
     """Run a test for all kinds of job but these."""
-    return pytest.mark.parametrize("site", [row_of(kind) for kind in jobs.KINDS if kind not in kinds], indirect=True)
+    return pytest.mark.parametrize(
+        "site", [row_of(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
+    )
 
 
 @pytest.fixture(params=map(row_of, jobs.KINDS))
@@ -224,7 +229,7 @@ def test_start_before_promote(site: Site) -> None:
 
 
 # These do not stop for a topic of unknown origin.
-@except_for(jobs.Mirror, jobs.View, jobs.Capture)
+@except_for(jobs.Mirror, jobs.View, jobs.Capture, jobs.Replica)
 def test_promote_without_describe_configs(site: Site) -> None:
     old = site.cluster
     site.move_to(sl.Cluster())
@@ -274,7 +279,7 @@ def test_old_site_returns(site: Site) -> None:
     old = site.cluster
     site.move_to(sl.Cluster())
     site.cluster.mirror(old).run(until="latest")
-    if not isinstance(site.kind, jobs.Capture):
+    if not site.kind.reads_database:
         site.kind.feed(old, range(100, 120))
     site.cluster.mirror(old).failover()
     site.feed(10, 15)
@@ -297,7 +302,7 @@ def test_topic_created_again(site: Site) -> None:
     cluster = site.kind.input_cluster(site.cluster)
     cluster.topic(site.kind.topic).delete()
     # A view has what its topics have. The topic of a capture is its output, which it fills again.
-    site.feed(10 if isinstance(site.kind, jobs.Capture) else 0, 20)
+    site.feed(10 if site.kind.refills_topic else 0, 20)
     if site.stop is not None and not isinstance(site.kind, jobs.Mirror):
         assert site.stop in site.kind.job(site.cluster).status().waits_for
     site.check_next_run(20)

@@ -26,6 +26,16 @@ class Upstream(NamedTuple):
     reading: bool
 
 
+def is_captured(client: Connected, topic: str) -> bool:
+    """Return whether a topic's name begins with that of a capture whose state the client may read."""
+    capture, dot, _ = topic.partition(".")
+    try:
+        state = last_record(client.topic(state_topic_of(capture))) if dot else None
+    except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
+        return False
+    return isinstance(state, dict) and state.get("format") in (FORMAT.written, *FORMAT.earlier)
+
+
 def upstream_of(client: Connected, topic: str, pause: Callable[[float], object]) -> Upstream | None:
     """Return the table of a topic, from a state that is at least as new as the records that can be read by now.
 

@@ -1,0 +1,54 @@
+"""Compares a declared schema with the fields that records actually have. Inference is used only for messages."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from strandline.scan import _latest as latest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline._strandline import NativeScan, Topic
+
+MOVED_KEY = "send_table(key=...) omits the key column from the value unless you call send_table(keep=True)"
+
+
+def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:
+    """Return the top-level fields in a sample of the records; none if the values are not objects."""
+    try:
+        scan = latest.shaped(topic, records, value_format=value_format, columns=["value"], errors="null")
+    except ValueError:
+        return []
+    names = [name for name, content in scan._native.columns if content == "field"]
+    for added in ("op", "source_time") if value_format == "debezium" else ():
+        column = f"debezium.{added}" if f"debezium.{added}" in names else added
+        names = [name for name in names if name != column]
+    return [scan.schema.field(name).with_name(name.removeprefix("value.")) for name in names]
+
+
+def declaration(fields: Iterable[pa.Field]) -> str:
+    """Return Python source for a dict of these fields, where `pa` is pyarrow."""
+    entries = [f"{json.dumps(field.name, ensure_ascii=False)}: {_type_source(field.type)}" for field in fields]
+    return "{" + ", ".join(entries) + "}"
+
+
+def _type_source(kind: pa.DataType) -> str:
+    types = pa.types
+    if types.is_struct(kind) and kind.num_fields:
+        return f"pa.struct({declaration(kind)})"
+    if types.is_map(kind):
+        return f"pa.map_({_type_source(kind.key_type)}, {_type_source(kind.item_type)})"
+    if types.is_list(kind) or types.is_large_list(kind):
+        return f"pa.list_({_type_source(kind.value_type)})"
+    if types.is_timestamp(kind) and kind.unit != "ns":
+        return 'pa.timestamp("us", "UTC")' if kind.tz else 'pa.timestamp("us")'
+    if types.is_decimal128(kind):
+        return f"pa.decimal128({kind.precision}, {kind.scale})"
+    if types.is_integer(kind):
+        return f"pa.{kind}()"
+    names = {pa.bool_(): "bool_", pa.float64(): "float64", pa.date32(): "date32", pa.binary(): "binary"}
+    return f"pa.{names.get(kind, 'string')}()"

@@ -1,0 +1,305 @@
+"""Reads and commits to a Delta table on behalf of one export.
+
+Each commit carries *marks*: application transactions named `strandline/NAME/MARK`, whose versions hold these values.
+ORIGIN is the first id of the source topic.
+
+| mark | value |
+|---|---|
+| `ORIGIN/PARTITION` | the offset before which the table has all records, or -1 after a clear |
+| `ORIGIN/failovers` | how many failovers the topic had when those offsets were written |
+| `contents` | a `Contents`. Tables written by earlier releases lack it |
+| `digest` | `InputCursor.fingerprint` for a topic, or `Bookmark.digest` for a table |
+
+Crash: a commit contains its rows and its marks, or does not exist. It goes through the handle that has read the marks,
+so it fails if another process has committed them in the meantime.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import re
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any
+
+import deltalake
+import pyarrow as pa
+from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
+
+from strandline._base.arrow import empty_table
+from strandline._sql.tables import quoted
+from strandline.export._delta_types import delta_schema
+from strandline.export._files import files_of
+from strandline.export._specs import DELETED
+from strandline.export._target import Overtaken, UnclassifiedFailure
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from strandline._jobs.origins import Lineage
+    from strandline.export._specs import ExportSpec
+
+# A merge rewrites every file that contains a changed row, so tables with a key use small files.
+FILE_BYTES = 2 << 20
+_FILE_SIZE_PROPERTY = "delta.targetFileSize"
+_NO_OFFSET = -1
+_DELETED_FLAG = "__strandline_deleted"
+# The key in the commit info that names the export.
+_AUTHOR = "strandline.export"
+# The operations that change rows, as opposed to maintenance such as OPTIMIZE and VACUUM.
+_ROW_CHANGE = re.compile("WRITE|DELETE|UPDATE|MERGE|RESTORE|TRUNCATE|COPY INTO|STREAMING UPDATE|.*REPLACE TABLE.*")
+# deltalake raises many failed requests as a plain `DeltaError`, so only the message identifies them.
+_FAILED_REQUEST = re.compile(r"Error performing|error sending request|HTTP error|Generic (S3|GCS|MicrosoftAzure) error")
+_DENIED_REQUEST = re.compile("401 Unauthorized|403 Forbidden")
+
+Marks = dict[str, int]
+
+
+class Contents(enum.IntEnum):
+    """What the export last wrote to the table."""
+
+    CLEARED = 0
+    TOPIC = 1
+    TABLE = 2
+
+
+def marks_for(lineage: Lineage, offsets: Mapping[int, int], contents: Contents, digest: int) -> Marks:
+    """Return the marks of a commit."""
+    origin = lineage.ids[0]
+    marks = {f"{origin}/{partition}": offset for partition, offset in offsets.items()}
+    return marks | {f"{origin}/failovers": len(lineage.failovers), "contents": int(contents), "digest": digest}
+
+
+def _options(spec: ExportSpec) -> dict[str, str] | None:
+    """Return the options of the store as `deltalake` takes them."""
+    if not spec.is_in_cloud:
+        return None
+    options = {name.lower(): value for name, value in spec.storage_options.items() if name != "machine_identity"}
+    if spec.target.startswith("s3"):
+        known = {name.lower(): value for name, value in os.environ.items() if name.startswith("AWS_")} | options
+        if any("endpoint" in name and value.startswith("http://") for name, value in known.items()):
+            options["aws_allow_http"] = "true"
+        # Without a region, the library would ask the metadata service of the machine for one.
+        if not any(name.endswith("region") for name in known):
+            options["aws_region"] = "us-east-1"
+    return options
+
+
+class DeltaStore:
+    """A Delta table, which may not exist yet."""
+
+    def __init__(self, spec: ExportSpec) -> None:
+        """Open the table."""
+        self._spec = spec
+        # This rejects an object store without credentials before deltalake looks for any.
+        files_of(spec)
+        self._table = self._open()
+        # The marks that were read or written, and on which the next commit relies.
+        self._marks: dict[str, int | None] = {}
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
+        """Raise deltalake's errors as the types that decide whether a run retries."""
+        try:
+            yield
+        except (DeltaError, OSError) as error:
+            message = str(error)
+            if _DENIED_REQUEST.search(message):
+                raise UnclassifiedFailure(message) from error
+            if self._spec.is_in_cloud and (type(error) is OSError or _FAILED_REQUEST.search(message)):
+                raise ConnectionError(message) from error
+            if isinstance(error, CommitFailedError):
+                raise Overtaken(message) from error
+            raise UnclassifiedFailure(message) from error
+
+    def _open(self) -> deltalake.DeltaTable | None:
+        if not self._spec.is_in_cloud and not os.path.exists(self._spec.target):
+            return None
+        with self._translated(), suppress(TableNotFoundError):
+            return deltalake.DeltaTable(self._spec.target, storage_options=_options(self._spec))
+        return None
+
+    def _version(self) -> tuple[object, int] | None:
+        return None if self._table is None else (self._table.metadata().id, self._table.version())
+
+    def reopen(self) -> bool:
+        """Pick up other tools' commits and renewed credentials. Return whether the table has changed.
+
+        Raises `Overtaken` if the export's own marks have changed.
+        """
+        known_version = self._version()
+        self._table = self._open()
+        if self._version() == known_version:
+            return False
+        self._check_marks()
+        return True
+
+    def _check_marks(self) -> None:
+        expected = self._marks
+        self._marks = {}
+        if any(self.mark(name) != value for name, value in expected.items()):
+            raise Overtaken(f"another process has replaced or written table {self._spec.target}")
+
+    @property
+    def exists(self) -> bool:
+        """Whether the table exists."""
+        return self._table is not None
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether the table has any data file."""
+        with self._translated():
+            return self._table is not None and bool(self._table.file_uris())
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The table's columns."""
+        return pa.schema([]) if self._table is None else delta_schema(pa.schema(self._table.schema().to_arrow()))
+
+    @property
+    def partition_columns(self) -> list[str]:
+        """The table's partition columns."""
+        return [] if self._table is None else self._table.metadata().partition_columns
+
+    def _application(self, mark: str) -> str:
+        return f"strandline/{self._spec.name}/{mark}"
+
+    def mark(self, name: str) -> int | None:
+        """Return the value of a mark, if the table has it."""
+        if name not in self._marks:
+            with self._translated():
+                table = self._table
+                self._marks[name] = None if table is None else table.transaction_version(self._application(name))
+        return self._marks[name]
+
+    def offsets(self, lineage: Lineage, partitions: Iterable[int]) -> dict[int, int]:
+        """Return the offsets that the table has for a topic."""
+        offsets: dict[int, int] = {}
+        if self.mark("contents") == Contents.CLEARED:
+            return offsets
+        for partition in partitions:
+            offset = self.mark(f"{lineage.ids[0]}/{partition}")
+            if offset is not None and offset != _NO_OFFSET:
+                offsets[partition] = offset
+        return offsets
+
+    def failovers(self, lineage: Lineage) -> int:
+        """Return how many failovers the topic had at the last commit, or has now if there was no commit."""
+        saved = self.mark(f"{lineage.ids[0]}/failovers")
+        return len(lineage.failovers) if saved is None else saved
+
+    def foreign_change(self, *, ignore_exports: bool) -> str | None:
+        """Describe a commit by another writer that changed rows after this export's last commit, if there is one."""
+        if self._table is None or self.mark("contents") is None:
+            return None
+        with self._translated():
+            # The history is read lazily, newest first.
+            for commit in self._table.history():
+                if commit.get(_AUTHOR) == self._spec.name:
+                    break
+                is_ignored = ignore_exports and _AUTHOR in commit
+                if not is_ignored and _ROW_CHANGE.fullmatch(commit.get("operation", "")):
+                    operation = f"{commit['operation']} in version {commit['version']}"
+                    return f"another writer changed {self._spec.target} ({operation})"
+        return None
+
+    def _properties(self, marks: Marks, **options: Any) -> deltalake.CommitProperties:
+        transactions = [deltalake.Transaction(self._application(name), value) for name, value in marks.items()]
+        author = {_AUTHOR: self._spec.name}
+        return deltalake.CommitProperties(custom_metadata=author, app_transactions=transactions, **options)
+
+    def _write(self, rows: pa.Table | pa.RecordBatchReader, marks: Marks, **options: Any) -> None:
+        assert self._table is not None
+        with self._translated():
+            deltalake.write_deltalake(self._table, rows, commit_properties=self._properties(marks), **options)
+        self._marks.update(marks)
+
+    def append(self, rows: pa.Table | None, marks: Marks) -> None:
+        """Append rows, adding any new columns. Without rows, commit only the marks."""
+        self._write(empty_table(self.schema) if rows is None else rows, marks, mode="append", schema_mode="merge")
+
+    def replace(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch], marks: Marks, *, is_keyed: bool) -> None:
+        """Create the table, or replace its rows, columns and partitioning, in one streaming commit."""
+        failures: list[Exception] = []
+
+        def stream() -> Iterator[pa.RecordBatch]:
+            try:
+                yield from batches
+            except Exception as error:
+                failures.append(error)
+                raise
+
+        rows = pa.RecordBatchReader.from_batches(schema, stream())
+        properties = {_FILE_SIZE_PROPERTY: str(FILE_BYTES)} if is_keyed else {}
+        try:
+            if self._table is None:
+                self._create(rows, marks, properties)
+                return
+            if is_keyed and _FILE_SIZE_PROPERTY not in self._table.metadata().configuration:
+                with self._translated():
+                    self._table.alter.set_table_properties(properties)
+                self._check_marks()
+            self._write(rows, marks, mode="overwrite", schema_mode="overwrite", partition_by=self._spec.folder_names)
+        except Exception:
+            # deltalake reports an error from the stream only as text.
+            if failures:
+                raise failures[0] from failures[0].__cause__
+            raise
+
+    def _create(self, rows: pa.RecordBatchReader, marks: Marks, properties: dict[str, str]) -> None:
+        with self._translated():
+            deltalake.write_deltalake(
+                self._spec.target,
+                rows,
+                mode="error",
+                partition_by=self._spec.folder_names or None,
+                configuration=properties,
+                storage_options=_options(self._spec),
+                # A retry would append the rows to a table that another process has just created.
+                commit_properties=self._properties(marks, max_commit_retries=0),
+            )
+        self._marks.update(marks)
+        self.reopen()
+
+    def merge(self, rows: pa.Table, key: list[str], marks: Marks) -> None:
+        """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
+        assert self._table is not None
+        version = self._table.version()
+        with self._translated():
+            merge = self._table.merge(
+                rows.rename_columns({DELETED: _DELETED_FLAG}),
+                " AND ".join(_same_key(name, rows[name]) for name in key),
+                source_alias="source",
+                target_alias="target",
+                merge_schema=True,
+                streamed_exec=False,
+                commit_properties=self._properties(marks),
+            )
+            columns = {quoted(name): f"source.{quoted(name)}" for name in rows.column_names if name != DELETED}
+            merge = merge.when_matched_delete(f"source.{_DELETED_FLAG}")
+            merge = merge.when_matched_update(columns)
+            merge.when_not_matched_insert(columns, f"NOT source.{_DELETED_FLAG}").execute()
+        if self._table.version() == version:
+            # A merge that changes no row commits nothing.
+            self.append(None, marks)
+        self._marks.update(marks)
+
+    def clear(self, lineage: Lineage | None, partitions: Iterable[int]) -> None:
+        """Delete all rows, and the topic's offsets in the same commit."""
+        if self._table is None:
+            return
+        marks = {"contents": int(Contents.CLEARED)}
+        if lineage is not None:
+            marks = marks_for(lineage, dict.fromkeys(partitions, _NO_OFFSET), Contents.CLEARED, 0)
+        self._write(empty_table(self.schema), marks, mode="overwrite", schema_mode="merge")
+
+
+def _same_key(name: str, values: pa.ChunkedArray) -> str:
+    """Return the join condition for one key column.
+
+    With `=`, deltalake skips files by their statistics. Those omit nulls and NaN, and round long decimals.
+    """
+    kind = values.type
+    has_exact_statistics = pa.types.is_integer(kind) or pa.types.is_string(kind) or pa.types.is_temporal(kind)
+    operator = "=" if has_exact_statistics and not values.null_count else "IS NOT DISTINCT FROM"
+    return f"(target.{quoted(name)} {operator} source.{quoted(name)})"

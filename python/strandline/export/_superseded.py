@@ -1,0 +1,50 @@
+"""Finds the records of a keyed export that a later record replaces, by decoding only their key columns."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline.export._keys import latest_rows
+from strandline.export._specs import OFFSET, PARTITION
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from strandline._strandline import NativeScan
+    from strandline.export._reader import Reader
+
+
+class Superseded:
+    """The superseded records of a scan. Its memory grows with the number of keys."""
+
+    def __init__(self, reader: Reader, key: list[str], records: NativeScan) -> None:
+        """Read the records with a reader from `Reader.for_keys`."""
+        # The partitions and offsets of the records that are the last of their key, or have no readable key.
+        self._kept: list[pa.Table] = []
+        latest: pa.Table | None = None
+        while records.ranges:
+            step = reader.read(records)
+            if step.misfits.num_rows:
+                self._kept.append(step.misfits)
+            if step.rows is not None:
+                parts = [step.rows] if latest is None else [latest, step.rows]
+                rows = pa.concat_tables(parts, promote_options="permissive")
+                latest = latest_rows(rows, key)
+            rest = [(partition, step.ends.get(partition, first), end) for partition, first, end in records.ranges]
+            records = records.within([(partition, first, end) for partition, first, end in rest if first < end])
+        if latest is not None:
+            self._kept.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))
+
+    def mask(self, partitions: pa.ChunkedArray, offsets: pa.ChunkedArray, before: Mapping[int, int]) -> pa.Array:
+        """Return whether each record is superseded and lies before the given offset of its partition."""
+        mask = pa.repeat(False, len(offsets))
+        for partition, end in before.items():
+            is_superseded = pc.and_(pc.equal(partitions, partition), pc.less(offsets, end))
+            for kept in self._kept:
+                kept_offsets = kept["offset"].filter(pc.equal(kept["partition"], partition))
+                is_superseded = pc.and_not(is_superseded, pc.is_in(offsets, kept_offsets))
+            mask = pc.or_(mask, is_superseded)
+        return mask

@@ -1,0 +1,277 @@
+"""Exports a topic. A micro-batch reads records, commits its offsets and rejected records, and then writes its rows."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._jobs import topics
+from strandline._jobs.cursor import from_saved, to_saved
+from strandline._jobs.display import newest_rows
+from strandline.export import _columns as columns, _deletions as deletions
+from strandline.export._reader import STEP_BYTES, Reader
+from strandline.export._specs import OFFSET, PARTITION, STEPS_PER_FAILOVER
+from strandline.export._superseded import Superseded
+from strandline.export._target import REBUILD, visible
+
+if TYPE_CHECKING:
+    from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.log import StateLog
+    from strandline._strandline import NativeScan
+    from strandline.export._reader import Step
+    from strandline.export._runner import ExportRunner
+    from strandline.export._specs import ExportState
+
+# How often to check whether a restarted broker shows all committed records, in seconds.
+_POLL = 0.1
+
+
+class TopicSteps:
+    """The micro-batches of one attempt."""
+
+    def __init__(self, runner: ExportRunner, log: StateLog[ExportState]) -> None:
+        """Verify the checkpoint and the target, and save the id of the run."""
+        self._runner = runner
+        self._spec = runner.spec
+        self._log = log
+        self._superseded: Superseded | None = None
+        saved = runner.ownership.load(log)
+        self._check_settings(saved or {})
+        self._state, startup = runner.state_to_resume(saved)
+        self._cursor = runner.new_cursor(self._state["id"])
+        if self._cursor.has_failed_over:
+            runner.warn_of_failover(self._spec.topic)
+        self._target = runner.new_target()
+        self._target.resume(self._state, self._cursor, startup)
+        self._adopt_state()
+        self._reader = Reader(self._spec, runner, self._state["value_format"])
+        if self._spec.key:
+            self._plan_backfill()
+        self._commit()
+        log.settle_all()
+        runner.note_id_saved()
+
+    def _check_settings(self, saved: ExportState) -> None:
+        if saved.get("is_table"):
+            problem = f"it replicated the table {saved['settings']['topic']}, but {self._spec.topic} is a topic"
+            raise ValueError(f"{problem}: {REBUILD}")
+        # Until the first row, a mistake in these settings needs no reset.
+        if not saved.get("fields"):
+            return
+        for name, value in self._spec.settings().items():
+            if (previous := saved["settings"][name]) != value:
+                raise ValueError(f"its {name} was {previous!r} and not {value!r}: restore that value, or {REBUILD}")
+
+    def _adopt_state(self) -> None:
+        """Update the checkpoint for this run, this topic and this target."""
+
+        def rewound(offsets: dict[str, int]) -> dict[str, int]:
+            return to_saved(self._cursor.rewound(from_saved(offsets)))
+
+        state = self._state
+        state["run"] = self._runner.id
+        state["settings"] = self._spec.settings()
+        state["target"] = self._spec.target
+        state["id"] = self._cursor.lineage.saved_id
+        state["first"] = rewound(state["first"])
+        state["offsets"] = rewound(state["offsets"])
+        state["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
+        state["backfill"] = rewound(state.get("backfill", {}))
+        state.pop("is_reset", None)
+        self._advance_offsets(self._cursor.positions)
+
+    def _advance_offsets(self, ends: dict[int, int]) -> None:
+        """Move the checkpoint's offsets forward. A micro-batch that repeats records must not move them back."""
+        offsets = self._state["offsets"]
+        for partition, end in to_saved(ends).items():
+            offsets[partition] = max(end, offsets.get(partition, 0))
+
+    def _plan_backfill(self) -> None:
+        """Rewind to the start if columns were added, because existing rows would otherwise keep nulls in them."""
+        state = self._state
+        cursor = self._cursor
+        log = cursor.checked_log()
+        declared = self._reader.declared_paths(log._native)
+        known = state.get("declared") or columns.paths(self._target.columns(state))
+        added = [path for path in declared if path not in known]
+        first = from_saved(state["first"])
+        if known and added and cursor.positions != first:
+            restart = {}
+            for partition, (log_start, _) in log.ranges.items():
+                restart[partition] = max(log_start, min(first.get(partition, 0), cursor.positions.get(partition, 0)))
+            action = f"reads topic {self._spec.topic} again to fill in the new columns {', '.join(added)}"
+            self._runner.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
+            state["backfill"] = dict(state["offsets"])
+            cursor.positions = restart
+            # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
+            self._commit()
+            self._target.write(None, state, cursor, restart)
+        state["declared"] = declared
+
+    def _commit(self) -> None:
+        """Commit the checkpoint, with the offsets before which the target has all rows."""
+        positions = self._cursor.positions
+        self._state["finished"] = to_saved(positions)
+        self._runner.ownership.check_topic()
+        self._log.commit(self._state, {(self._spec.topic, index): offset for index, offset in positions.items()})
+
+    def run(self, arrivals: Arrivals) -> None:
+        """Write micro-batches until the run is stopped, or has reached `until`."""
+        runner = self._runner
+        self._unread()
+        runner.note_begun()
+        if self._state["unfinished"] is not None:
+            self._repeat()
+        if runner.until is not None:
+            runner.goal = runner.goal or _ends(self._unread())
+            self._export_until(runner.goal, time.time())
+            self._log.settle_all()
+            runner.note_success()
+            runner.report(lag=self._unread().count())
+            return
+        while True:
+            self._await_records(arrivals)
+            now = time.time()
+            self._export_until(_ends(self._unread()), now)
+
+    def _unread(self, ends: dict[int, int] | None = None) -> NativeScan:
+        """Return the committed records after the positions, and before `ends`."""
+        log = self._cursor.checked_log()
+        log_ends = log.positions
+        if ends is not None:
+            log_ends = {partition: min(end, ends.get(partition, 0)) for partition, end in log_ends.items()}
+        return log._native.within([(index, *offsets) for index, offsets in self._cursor.unread(log_ends).items()])
+
+    def _await_records(self, arrivals: Arrivals) -> None:
+        """Wait until a record has waited for `every`, or the records fill a micro-batch."""
+        while True:
+            now = time.time()
+            ends = self._cursor.checked_log().positions
+            if self._cursor.unread(ends):
+                break
+            self._state["unread_since"] = now
+            self._runner.idle(self._log)
+            arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
+        self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= STEP_BYTES)
+
+    def _export_until(self, ends: dict[int, int], ends_at: float) -> None:
+        """Write micro-batches up to these offsets, which were the ends of the topic at that time."""
+        state = self._state
+        while (records := self._unread(ends)).ranges:
+            step = self._reader.read(records)
+            if self._spec.key:
+                self._check_tombstones(step)
+                step = self._without_superseded(step, records)
+            state["hive_paths"] = True
+            rows = self._prepared(step)
+            rejected = self._send_rejected(records, step)
+            self._advance_offsets(step.ends)
+            state["unfinished"] = to_saved(dict.fromkeys(step.ends, 0) | self._cursor.positions)
+            steps_of_earlier_sites = len(self._cursor.lineage.failovers) * STEPS_PER_FAILOVER
+            state["step"] = max(state["step"], steps_of_earlier_sites) + 1
+            self._commit()
+            self._runner.count(rejected=rejected)
+            positions = self._cursor.positions | step.ends
+            if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
+                state["unread_since"] = ends_at
+            self._write(step, rows)
+        self._superseded = None
+
+    def _repeat(self) -> None:
+        """Write the rows of the last micro-batch again. Its rejected records are already committed."""
+        ends = from_saved(self._state["offsets"])
+        # A broker that has just started may not show all committed records yet.
+        for partition, (_, end) in self._cursor.unread(ends).items():
+            while _ends(self._unread(ends)).get(partition, 0) < end:
+                if (log_end := topics.ends(self._cursor.topic).get(partition, 0)) < end:
+                    raise self._cursor.truncated(partition, end, log_end)
+                self._runner.pause(_POLL)
+        hive_paths = self._state.get("hive_paths", False)
+        step = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
+        self._write(step, self._prepared(step))
+
+    def _check_tombstones(self, step: Step) -> None:
+        """Stop if compaction may have removed a tombstone for a key that the table has."""
+        if not step.has_gaps or self._state["fields"] is None:
+            return
+        applied = from_saved(self._state["backfill"])
+        unseen = {}
+        for partition, (position, end) in self._cursor.unread(step.ends).items():
+            first = max(position, applied.get(partition, 0))
+            if first < end:
+                unseen[partition] = first, end
+        self._cursor.check_tombstones(unseen, self._state["unread_since"])
+
+    def _without_superseded(self, step: Step, records: NativeScan) -> Step:
+        """Drop superseded records that would stop the export, or that a backfill would write over newer rows."""
+        backfill = from_saved(self._state["backfill"])
+        is_backfill = bool(self._cursor.unread(backfill))
+        would_stop = step.misfits.num_rows > 0 and self._spec.errors == "raise"
+        if not is_backfill and not would_stop:
+            return step
+        if self._superseded is None:
+            self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
+        if (misfits := step.misfits).num_rows:
+            mask = self._superseded.mask(misfits["partition"], misfits["offset"], step.ends if would_stop else backfill)
+            step = step._replace(misfits=misfits.filter(pc.invert(mask)))
+        if is_backfill and (rows := step.rows) is not None:
+            rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill)))
+            step = step._replace(rows=rows if rows.num_rows else None)
+        return step
+
+    def _prepared(self, step: Step) -> pa.Table | None:
+        """Return the rows that a micro-batch writes, and note their columns in the checkpoint."""
+        if step.misfits.num_rows and self._spec.errors == "raise":
+            partition, offset, reason = (column[0].as_py() for column in step.misfits.columns)
+            record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
+            advice = f'Change the schema, or pass errors="reject" to send such records to {self._spec.rejected_topic}'
+            problem = f"{self._runner.title} cannot write {record}, because {reason}"
+            # A rejected tombstone would leave its row in the table permanently.
+            raise errors.JobError(problem if reason.startswith(deletions.LACKS_KEY) else f"{problem}. {advice}")
+        if step.rows is None:
+            return None
+        rows = self._target.prepared(step.rows, self._state)
+        earlier = [field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names]
+        self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
+        self._state["value_format"] = self._reader.decided_format
+        return rows
+
+    def _send_rejected(self, records: NativeScan, step: Step) -> int:
+        """Send the invalid records, unless an earlier attempt has passed them. Return their number."""
+        if not step.misfits.num_rows:
+            return 0
+        saved = from_saved(self._state["offsets"])
+        positions = zip(step.misfits["partition"].to_pylist(), step.misfits["offset"].to_pylist(), strict=True)
+        misfits = step.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
+        if misfits.num_rows < step.misfits.num_rows:
+            self._runner.log_once("skipped", f"skipped a record on rereading it, because {step.misfits['reason'][0]}")
+        if misfits.num_rows:
+            topic = self._spec.rejected_topic
+            self._log.create(topic)
+            self._log.send(topic, self._reader.rejections(records, misfits))
+            self._runner.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+        count: int = misfits.num_rows
+        return count
+
+    def _write(self, step: Step, rows: pa.Table | None) -> None:
+        """Write the rows of the checkpointed micro-batch, and record that it is finished."""
+        positions = self._cursor.positions | step.ends
+        self._target.write(rows, self._state, self._cursor, positions)
+        self._cursor.positions = positions
+        if not self._target.columns(self._state).names:
+            # The target has no row yet, and so may have no offsets.
+            self._state["first"] = to_saved(positions)
+        if rows is not None:
+            self._runner.newest = newest_rows(visible(rows))
+        self._runner.count(read=step.record_count, written=0 if rows is None else rows.num_rows)
+        self._state["unfinished"] = None
+        self._commit()
+        self._runner.note_written()
+
+
+def _ends(records: NativeScan) -> dict[int, int]:
+    return {partition: end for partition, _, end in records.ranges}

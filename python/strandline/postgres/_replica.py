@@ -1,0 +1,214 @@
+"""The statements that make a PostgreSQL table a replica of a view or captured table.
+
+A replica never deletes a row that it has not written, so it lists the keys of its rows in `strandline_keys`. A snapshot
+deletes the listed rows that the source no longer has. `strandline_replicas` stores the `Layout` of each replica.
+
+Rows are matched with UPDATE and INSERT instead of ON CONFLICT, because a unique index does not match null keys.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, TypedDict
+
+import psycopg
+
+from strandline.errors import PipelineError
+from strandline.postgres._database import one, quoted
+from strandline.postgres._target import STAGE, copy_rows
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    import pyarrow as pa
+
+    from strandline.postgres._database import Connection
+    from strandline.postgres._target import Column, Target
+
+# `key` has the text of each key column. `id` is the text of that array, or its hash if an index cannot hold it.
+TABLES = {
+    "strandline_keys": 'name text COLLATE "C", id text COLLATE "C", key text[] NOT NULL, PRIMARY KEY (name, id)',
+    "strandline_replicas": "name text PRIMARY KEY, layout jsonb NOT NULL",
+}
+_REMOVED = "pg_temp.strandline_removed"
+# From this many rows on, the planner needs statistics for a temporary table.
+_ANALYZED_ROWS = 1000
+
+
+class Layout(TypedDict):
+    """What a replica last wrote. A change in anything but `digest` requires a snapshot."""
+
+    table_oid: int
+    # The table's file, which TRUNCATE replaces.
+    file: int | None
+    # The number, the type and the source's type of each written column.
+    columns: dict[str, list[Any]]
+    key: list[str]
+    # `Bookmark.digest`; `None` before the first snapshot.
+    digest: int | None
+
+
+def load_layout(db: Connection, schema: str, name: str) -> Layout | None:
+    """Return the layout of a sink that replicates a table."""
+    table = quoted(schema, "strandline_replicas")
+    # Null if the table is missing. The sink of a topic needs no access to it.
+    if not one(db, "SELECT has_table_privilege(to_regclass($1), 'SELECT')", table):
+        return None
+    layout: Layout | None = one(db, f"SELECT layout FROM {table} WHERE name = $1", name)
+    return layout
+
+
+def save_layout(db: Connection, schema: str, name: str, layout: Layout) -> None:
+    """Store the layout of a sink."""
+    insert = f"INSERT INTO {quoted(schema, 'strandline_replicas')} VALUES ($1, $2)"
+    db.execute(f"{insert} ON CONFLICT (name) DO UPDATE SET layout = excluded.layout", [name, json.dumps(layout)])
+
+
+def forget(db: Connection, schema: str, name: str) -> None:
+    """Delete a sink's layout and keys, if it has any."""
+    if load_layout(db, schema, name) is not None:
+        for table in TABLES:
+            db.execute(f"DELETE FROM {quoted(schema, table)} WHERE name = $1", [name])
+
+
+def is_empty(db: Connection, target: Target) -> bool:
+    """Return whether a table has no rows."""
+    return not one(db, f"SELECT true FROM {quoted(target.schema, target.name)} LIMIT 1")
+
+
+def create_work_table(db: Connection) -> None:
+    """Create the connection's temporary table for the keys of rows to delete."""
+    db.execute(f"CREATE TABLE IF NOT EXISTS {_REMOVED} (key text[]) ON COMMIT DELETE ROWS")
+
+
+class Replica:
+    """Writes one transaction. In its statements, `t` is the table, `s` a temporary table, and `k` the list of keys."""
+
+    def __init__(self, db: Connection, name: str, target: Target) -> None:
+        """Create it for the sink with this name."""
+        self._db = db
+        self._name = name
+        self._target = target
+        self._table = quoted(target.schema, target.name)
+        self._keys = quoted(target.schema, "strandline_keys")
+        self._staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
+        texts = ", ".join(f's.{self._staged[column]}::text COLLATE "C"' for column in target.key)
+        self._key = f"ARRAY[{texts}]"
+        text = f"{self._key}::text"
+        self._id = f"CASE WHEN octet_length({text}) < 2000 THEN {text} ELSE sha256(textsend({text}))::text END"
+        self._staged_rows = 0
+
+    def stage(self, texts: pa.Table) -> None:
+        """Copy rows into the temporary table, where the server parses their text."""
+        names = [name for name in texts.column_names if name in self._staged]
+        copy_rows(self._db, f"{STAGE} ({', '.join(self._staged[name] for name in names)})", texts.select(names))
+        self._staged_rows += texts.num_rows
+
+    def _analyze(self, table: str, rows: int) -> None:
+        if rows >= _ANALYZED_ROWS:
+            self._db.execute(f"ANALYZE {table}")
+
+    def _matches(self, source: str, values: dict[str, str]) -> Iterator[tuple[str, str]]:
+        """Yield a filter on `source` and a join condition for each combination of null key columns.
+
+        `IS NOT DISTINCT FROM` could use neither an index nor a hash join.
+        """
+        tests = ", ".join(f"{value} IS NULL" for value in values.values())
+        for nulls in self._db.execute(f"SELECT DISTINCT {tests} FROM {source} s").fetchall():
+            filters = []
+            conditions = []
+            for (name, value), is_null in zip(values.items(), nulls, strict=True):
+                filters.append(f"{value} IS NULL" if is_null else f"{value} IS NOT NULL")
+                conditions.append(f"t.{quoted(name)} IS NULL" if is_null else f"t.{quoted(name)} = {value}")
+            yield " AND ".join(filters), " AND ".join(conditions)
+
+    def delete_keys(self, keys: pa.Table, layout: Layout) -> bool:
+        """Delete the written rows with these keys. Return `False` if a key does not match its column's type."""
+        try:
+            with self._db.transaction():
+                self.stage(keys)
+        except psycopg.DataError:
+            return False
+        self._analyze(STAGE, self._staged_rows)
+        self.delete_written(layout, f"k.id IN (SELECT {self._id} FROM {STAGE} s)")
+        self._db.execute(f"DELETE FROM {STAGE}")
+        self._staged_rows = 0
+        return True
+
+    def delete_unstaged(self, layout: Layout) -> None:
+        """Delete the written rows that a staged snapshot lacks. If the key has changed, that is all of them."""
+        key = [column and column.name for column in self._key_columns(layout)]
+        if key == self._target.key:
+            self.delete_written(layout, f"NOT EXISTS (SELECT FROM {STAGE} s WHERE {self._id} = k.id)")
+        else:
+            self.delete_written(layout)
+
+    def _key_columns(self, layout: Layout) -> list[Column | None]:
+        """Return the columns that the listed keys refer to, following renames; `None` for a dropped one."""
+        by_name = {column.name: column for column in self._target.columns}
+        by_number = {column.number: column for column in self._target.columns}
+        names = layout["key"] or sorted(layout["columns"])
+        return [by_name.get(name) or by_number.get(layout["columns"][name][0]) for name in names]
+
+    def delete_written(self, layout: Layout, condition: str = "true") -> None:
+        """Delete the rows whose listed key meets a condition, and unlist them."""
+        db = self._db
+        create_work_table(db)
+        unlist = f"DELETE FROM {self._keys} k WHERE name = $1 AND {condition} RETURNING key"
+        count = db.execute(f"WITH gone AS ({unlist}) INSERT INTO {_REMOVED} TABLE gone", [self._name]).rowcount
+        if not count or is_empty(db, self._target):
+            return
+        self._analyze(_REMOVED, count)
+        values = {}
+        for position, column in enumerate(self._key_columns(layout), 1):
+            if column is not None:
+                values[column.name] = f"(s.key[{position}]::{column.staged})"
+        if not values or len(values) < len(layout["key"]):
+            raise self._unidentifiable(layout)
+        try:
+            for rows, match in self._matches(_REMOVED, values):
+                db.execute(f"DELETE FROM {self._table} t USING {_REMOVED} s WHERE {rows} AND {match}")
+        except psycopg.DataError as error:
+            raise self._unidentifiable(layout) from error
+
+    def _unidentifiable(self, layout: Layout) -> PipelineError:
+        key = ", ".join(layout["key"] or layout["columns"])
+        problem = f"its previous key ({key}) was dropped from table {self._target.name} or changed its type there"
+        advice = f"delete those rows yourself, and then run DELETE FROM {self._keys} WHERE name = '{self._name}'"
+        return PipelineError(
+            f"sink {self._name!r} cannot identify the rows it has written, because {problem}: {advice}"
+        )
+
+    def upsert_staged(self, retired: Sequence[str]) -> None:
+        """Insert the staged rows, or update those that differ. The `retired` columns become null."""
+        if not self._staged_rows:
+            return
+        db = self._db
+        target = self._target
+        self._analyze(STAGE, self._staged_rows)
+        assignments = [f"{quoted(name)} = NULL" for name in retired]
+        differences = [f"t.{quoted(name)} IS NOT NULL" for name in retired]
+        for column in target.written:
+            if column.name not in target.key and not column.is_always_identity:
+                name = quoted(column.name)
+                value = f"s.{self._staged[column.name]}"
+                assignments.append(f"{name} = {value}")
+                # Not every type has an equality operator.
+                differences.append(f'(t.{name}::{column.staged})::text COLLATE "C" IS DISTINCT FROM {value}::text')
+        names = ", ".join(map(quoted, self._staged))
+        insert = (
+            f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(self._staged.values())}"
+        )
+        for rows, match in self._matches(STAGE, {name: f"s.{self._staged[name]}" for name in target.key}):
+            if assignments:
+                update = f"UPDATE {self._table} t SET {', '.join(assignments)} FROM {STAGE} s"
+                db.execute(f"{update} WHERE {rows} AND {match} AND ({' OR '.join(differences)})")
+            # Materialized, so that the search for existing rows never scans the rows that are being inserted.
+            new = f"SELECT * FROM {STAGE} s WHERE {rows} AND NOT EXISTS (SELECT FROM {self._table} t WHERE {match})"
+            db.execute(f"WITH new AS MATERIALIZED ({new}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
+        listed = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"
+        db.execute(f"INSERT INTO {self._keys} {listed} ON CONFLICT DO NOTHING", [self._name])
+
+    def other_rows(self) -> int:
+        """Return how many rows of the table are not part of the snapshot that was just written."""
+        return int(one(self._db, f"SELECT count(*) FROM {self._table}")) - self._staged_rows

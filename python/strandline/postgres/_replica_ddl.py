@@ -1,0 +1,92 @@
+"""The statements that a replica's errors recommend. A sink never runs them itself."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import TYPE_CHECKING
+
+import psycopg
+
+from strandline.postgres._database import one, quoted, table_name
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from strandline._sql.table_version import TableVersion
+    from strandline.postgres._database import Connection
+    from strandline.postgres._target import Column, Target
+
+_PRIMARY_KEY_WITH = (
+    "SELECT conname FROM pg_constraint WHERE conrelid = $1::oid AND contype = 'p' AND conkey && $2::int2[]"
+)
+_IS_CONSTRAINT = "SELECT true FROM pg_constraint WHERE conrelid = $1::regclass AND conname = $2"
+
+
+def create_table(table: str, version: TableVersion, types: Mapping[str, str]) -> str:
+    """Return the statement that creates a replica's table."""
+    parts = [f"{quoted(name)} {kind}" for name, kind in types.items()]
+    if version.key:
+        # The key of a view may be null.
+        constraint = "UNIQUE" if version.table.captured is None else "PRIMARY KEY"
+        parts.append(f"{constraint} ({', '.join(map(quoted, version.key))})")
+    return f"CREATE TABLE {table_name(table)} ({', '.join(parts)})"
+
+
+def _alter(target: Target, actions: list[str]) -> str:
+    return f"ALTER TABLE {quoted(target.schema, target.name)} {', '.join(actions)}"
+
+
+def _allow_nulls(db: Connection, target: Target, names: Collection[str]) -> list[str]:
+    columns = [column for column in target.columns if column.name in names and column.is_required]
+    actions = [f"ALTER COLUMN {quoted(column.name)} DROP NOT NULL" for column in columns]
+    if primary_key := one(db, _PRIMARY_KEY_WITH, target.oid, [column.number for column in columns]):
+        actions.insert(0, f"DROP CONSTRAINT {quoted(primary_key)}")
+    return actions
+
+
+def add_columns(db: Connection, target: Target, types: Mapping[str, str], retired: Collection[str]) -> str:
+    """Return the statement that adds columns, and allows nulls in those that the source has dropped."""
+    additions = [f"ADD COLUMN {quoted(name)} {kind}" for name, kind in types.items()]
+    return _alter(target, additions + _allow_nulls(db, target, retired))
+
+
+def change_type(target: Target, column: Column, kind: str) -> str:
+    """Return the statement that gives a column the source's type."""
+    name = quoted(column.name)
+    return _alter(target, [f"ALTER COLUMN {name} TYPE {kind} USING {name}::text::{kind}"])
+
+
+def _resolution(kind: str) -> float | None:
+    """Return the number of fractional digits that a type keeps, if it is one that PostgreSQL rounds to."""
+    if match := re.match(r"numeric\(\d+,(-?\d+)\)|time(?:stamp)?\((\d)\)", kind):
+        return int(match[1] or match[2])
+    if kind.startswith("time"):
+        return 6
+    return {"date": -math.inf, "real": 6, "double precision": 15, "numeric": math.inf}.get(kind)
+
+
+def rounds(column: Column, source_type: str) -> bool:
+    """Return whether PostgreSQL would silently round the source's values to fit a column."""
+    kept = _resolution(column.staged)
+    needed = _resolution(source_type)
+    return kept is not None and needed is not None and kept < needed
+
+
+def remedy(db: Connection, target: Target, types: Mapping[str, str], error: psycopg.Error) -> str | None:
+    """Return the statement after which the table accepts a row that it has rejected, if one is known."""
+    details = error.diag
+    if isinstance(error, psycopg.errors.NotNullViolation) and details.column_name:
+        actions = _allow_nulls(db, target, [details.column_name])
+        return _alter(target, actions) if actions else None
+    if details.constraint_name and details.schema_name and details.table_name:
+        table = quoted(details.schema_name, details.table_name)
+        if one(db, _IS_CONSTRAINT, table, details.constraint_name):
+            return f"ALTER TABLE {table} DROP CONSTRAINT {quoted(details.constraint_name)}"
+        return f"DROP INDEX {quoted(details.schema_name, details.constraint_name)}"
+    # COPY names the staged column only in the error's context.
+    if match := re.search(r"COPY strandline_stage, [^:]*\bc(\d+)", details.context or ""):
+        column = target.written[int(match[1])]
+        if column.staged != types[column.name]:
+            return change_type(target, column, types[column.name])
+    return None

@@ -1,0 +1,171 @@
+"""A sink's checkpoint: one row in the table `strandline_state`, beside the table that the sink writes.
+
+Crash: a micro-batch is one database transaction with the next offsets, the rows and the rejected rows. It first updates
+the checkpoint where the run's id matches, so a run that was replaced writes nothing.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from strandline._jobs.cursor import from_saved
+from strandline.postgres._database import end_other_backends, one, quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from strandline._jobs.runner import BaseRunner
+    from strandline.postgres._database import Connection
+    from strandline.postgres._target import Target
+
+# `run` is the owner's id, `@`, and the place where it found the checkpoint, by which a later run detects a restore.
+_TABLES = {
+    "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
+    "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
+    "strandline_rejected": 'name text, topic text, partition integer, "offset" bigint, reason text, value bytea',
+}
+_COLUMNS = "run, table_oid, topic, topic_id, offsets, unread_since"
+_PLACE = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE datname = current_database()"
+# Whether a table was created before the checkpoint was written, as in a restore. No ALTER changes a system column.
+_IS_OLDER = """
+SELECT age(a.xmin) >= age(s.xmin) FROM pg_attribute a, {state} s
+WHERE attrelid = $1::oid AND attname = 'ctid' AND s.name = $2"""
+
+
+class Checkpoint(NamedTuple):
+    """How far a sink has read."""
+
+    topic: str
+    topic_id: str | None
+    offsets: dict[int, int]
+    # A time, in seconds since 1970, at which the topic had no record after the offsets.
+    unread_since: float
+
+
+class Saved(NamedTuple):
+    """A row of `strandline_state`."""
+
+    run: str
+    table_oid: int
+    checkpoint: Checkpoint
+
+
+def table_exists(db: Connection, table: str) -> bool:
+    """Return whether a table exists, given its quoted name."""
+    return bool(one(db, "SELECT to_regclass($1) IS NOT NULL", table))
+
+
+def create_tables(db: Connection, schema: str, tables: Mapping[str, str] = _TABLES) -> None:
+    """Create bookkeeping tables, given their column definitions, unless they exist."""
+    for name, columns in tables.items():
+        if not table_exists(db, quoted(schema, name)):
+            with db.transaction():
+                # Two sinks that create the same table concurrently would fail in spite of IF NOT EXISTS.
+                db.execute("SELECT pg_advisory_xact_lock(hashtext('strandline_state'))")
+                db.execute(f"CREATE TABLE IF NOT EXISTS {quoted(schema, name)} ({columns})")
+
+
+def _state_table(schema: str) -> str:
+    return quoted(schema, "strandline_state")
+
+
+def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved | None:
+    """Return a sink's row, if it has one."""
+    if not table_exists(db, _state_table(schema)):
+        return None
+    query = f"SELECT {_COLUMNS} FROM {_state_table(schema)} WHERE name = $1 {'FOR UPDATE' if lock else ''}"
+    if (row := db.execute(query, [name]).fetchone()) is None:
+        return None
+    run, table_oid, topic, topic_id, offsets, unread_since = row
+    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since))
+
+
+def _values(saved: Saved) -> list[object]:
+    topic, topic_id, offsets, unread_since = saved.checkpoint
+    return [saved.run, saved.table_oid, topic, topic_id, json.dumps(offsets), unread_since]
+
+
+def insert(db: Connection, schema: str, name: str, saved: Saved) -> bool:
+    """Insert a sink's row. Return `False` if it already has one."""
+    statement = f"INSERT INTO {_state_table(schema)} (name, {_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
+    return bool(db.execute(f"{statement} ON CONFLICT DO NOTHING", [name, *_values(saved)]).rowcount)
+
+
+def delete(db: Connection, schema: str, name: str) -> None:
+    """Delete a sink's row."""
+    db.execute(f"DELETE FROM {_state_table(schema)} WHERE name = $1", [name])
+
+
+class Claim:
+    """A run's ownership of the checkpoint, across all of its attempts."""
+
+    def __init__(self, runner: BaseRunner[Any]) -> None:
+        """Create it without sending a request."""
+        self._runner = runner
+        self._run = runner.id
+        # The backend of the last attempt, which keeps its locks if only this side has lost the connection.
+        self._backend: int | None = None
+        # The offsets and counts of a micro-batch whose commit has not been acknowledged yet.
+        self._pending: tuple[dict[int, int], dict[str, int]] | None = None
+
+    def acquire(self, db: Connection, target: Target, resume: Callable[[Saved | None], Checkpoint]) -> Checkpoint:
+        """Take ownership. `resume` verifies the locked row, and returns the checkpoint to continue from."""
+        runner = self._runner
+        create_tables(db, target.schema)
+        end_other_backends(db, self._backend if runner.has_loaded_state else None)
+        self._backend = db.info.backend_pid
+        with db.transaction():
+            # If another process has taken the lock in the meantime, the next attempt ends that one too.
+            db.execute("SET LOCAL lock_timeout = '5s'")
+            saved = load(db, target.schema, runner.name, lock=True)
+            runner.check_owner(None if saved is None else saved.run.partition("@")[0] or None)
+            self._run = f"{runner.id}@{one(db, _PLACE, _state_table(target.schema))}"
+            checkpoint = resume(saved)
+            if saved is not None:
+                self._update(db, target, checkpoint, saved.run)
+            elif not insert(db, target.schema, runner.name, Saved(self._run, target.oid, checkpoint)):
+                raise runner.replaced()
+        runner.note_id_saved()
+        self.note_committed(checkpoint)
+        return checkpoint
+
+    def check_table(self, db: Connection, target: Target, saved: Saved) -> None:
+        """Reject a table with another id, unless it was restored together with the checkpoint."""
+        if saved.table_oid == target.oid:
+            return
+        runner = self._runner
+        state = _state_table(target.schema)
+        has_moved = saved.run.partition("@")[2] not in ("", self._run.partition("@")[2])
+        if not has_moved or not one(db, _IS_OLDER.format(state=state), target.oid, runner.name):
+            statement = f"UPDATE {state} SET table_oid = {target.oid} WHERE name = '{runner.name}'"
+            problem = f"table {target.name} is not the one that it has written before"
+            advice = f"call reset() to start over. If the table contains the earlier rows, run {statement} instead"
+            raise runner.job.error(f"{runner.title} cannot continue, because {problem}: {advice}")
+
+    def _update(self, db: Connection, target: Target, checkpoint: Checkpoint, owner: str) -> None:
+        statement = f"UPDATE {_state_table(target.schema)} SET ({_COLUMNS}) = ($3, $4, $5, $6, $7, $8)"
+        values = [self._runner.name, owner, *_values(Saved(self._run, target.oid, checkpoint))]
+        if not db.execute(f"{statement} WHERE name = $1 AND run = $2", values).rowcount:
+            raise self._runner.replaced()
+
+    def save(self, db: Connection, target: Target, checkpoint: Checkpoint) -> None:
+        """Write the checkpoint, as the first statement of a micro-batch's transaction."""
+        self._update(db, target, checkpoint, self._run)
+
+    def check(self, db: Connection, target: Target) -> None:
+        """Stop if another run or a reset has replaced the checkpoint."""
+        if one(db, f"SELECT run FROM {_state_table(target.schema)} WHERE name = $1", self._runner.name) != self._run:
+            raise self._runner.replaced()
+
+    def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
+        """Add these counts to the status once the checkpoint is known to be committed."""
+        self._pending = checkpoint.offsets, counts
+
+    def note_committed(self, checkpoint: Checkpoint) -> None:
+        """Publish the checkpoint that the database has."""
+        if self._pending is not None and self._pending[0] == checkpoint.offsets:
+            self._runner.count(**self._pending[1])
+        self._pending = None
+        positions = {(checkpoint.topic, partition): offset for partition, offset in checkpoint.offsets.items()}
+        self._runner.note_external_commit(positions)

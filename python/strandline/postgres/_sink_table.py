@@ -1,0 +1,230 @@
+"""Replicates a view or captured table. Each transaction moves the replica to one checkpoint of the upstream job."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import psycopg
+
+from strandline._base.clock import monotonic
+from strandline._jobs.display import newest_rows
+from strandline._jobs.origins import failovers_in
+from strandline._jobs.pace import StepPace
+from strandline._sql.table_version import Bookmark
+from strandline.errors import PipelineError
+from strandline.postgres import _replica as replicas, _replica_ddl as ddl, _sink_state as states, _target as targets
+from strandline.postgres._cautions import cautions, check_permissions
+from strandline.postgres._database import one, quoted, reason
+from strandline.postgres._replica import Layout, Replica
+from strandline.postgres._replica_values import Values
+from strandline.postgres._sink_state import Checkpoint
+
+if TYPE_CHECKING:
+    from strandline._jobs.arrivals import Arrivals
+    from strandline._sql.table_source import TableSource
+    from strandline._sql.table_version import Changes, TableVersion
+    from strandline.postgres._database import Connection
+    from strandline.postgres._sink import SinkRunner
+    from strandline.postgres._sink_state import Saved
+    from strandline.postgres._target import Target
+
+
+def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmark | None:
+    """Return the bookmark of a replica, unless it is new or was reset."""
+    if checkpoint is None or layout is None or layout["digest"] is None:
+        return None
+    return Bookmark(checkpoint.offsets, layout["digest"])
+
+
+class TableSteps:
+    """The micro-batches of one connection."""
+
+    def __init__(self, runner: SinkRunner, db: Connection, source: TableSource) -> None:
+        """Create it without sending a request."""
+        self._runner = runner
+        self._spec = runner.spec
+        self._db = db
+        self._source = source
+        self._values = Values()
+        # The table for which the checkpoint was claimed and the temporary table was created.
+        self._target: Target | None = None
+        self._checkpoint: Checkpoint
+        self._layout: Layout
+
+    def close(self) -> None:
+        """Release its resources."""
+        self._values.close()
+
+    def run(self, arrivals: Arrivals) -> None:
+        """Replicate each new version until the run stops."""
+        runner = self._runner
+        pace = StepPace()
+        written = None
+        while True:
+            began = monotonic()
+            version = self._source.await_current()
+            if not version.is_same(written):
+                self._replicate(version)
+                written = version
+                pace.note_step(began, monotonic())
+            elif self._target is not None:
+                runner.check_claim(self._db, self._target)
+            runner.note_success()
+            self._source.note_written(version)
+            if runner.until is not None:
+                return
+            if seconds := pace.rest(monotonic()):
+                runner.pause(seconds)
+            else:
+                arrivals.wait(self._source.seen_ends)
+
+    def _error(self, problem: str, statement: str | None) -> PipelineError:
+        advice = "change the table or the source row" if statement is None else f"run {statement}"
+        action = f"{self._runner.title} cannot write {self._spec.topic} to table {self._spec.table}"
+        return PipelineError(f"{action}, because {problem}: {advice}")
+
+    def _prepare_target(self, version: TableVersion, types: dict[str, str]) -> Target:
+        """Return the table, after checking its columns and claiming the checkpoint."""
+        db = self._db
+        runner = self._runner
+        target = targets.describe_all(db, self._spec)
+        if target is None:
+            raise self._error("the table does not exist", ddl.create_table(self._spec.table, version, types))
+        # The server computes generated columns. The only row of a view without a key is identified by all its values.
+        written = [column for column in target.written if column.name in types]
+        target = replace(target, written=written, key=version.key or sorted(column.name for column in written))
+        is_new_table = self._target is None or self._target.oid != target.oid
+        if is_new_table:
+            check_permissions(db, self._spec, target, replicas.TABLES)
+            states.create_tables(db, target.schema, replicas.TABLES)
+            self._checkpoint = runner.claim.acquire(db, target, partial(self._resume, version, target))
+        self._check_columns(target, types)
+        if target != self._target:
+            targets.create_stage(db, target)
+            self._target = target
+            for sentence in cautions(db, self._spec, target):
+                runner.log_once(sentence, sentence)
+            if version.key and (statement := targets.missing_index(db, target)) is not None:
+                runner.log_once(statement, f"may scan table {self._spec.table} for each change: run {statement}")
+        runner.note_begun()
+        return target
+
+    def _resume(self, version: TableVersion, target: Target, saved: Saved | None) -> Checkpoint:
+        db = self._db
+        runner = self._runner
+        layout = replicas.load_layout(db, target.schema, runner.name)
+        if saved is not None:
+            self._check_site(version, saved.checkpoint)
+            if saved.table_oid != target.oid and replicas.is_empty(db, target):
+                saved = None
+            else:
+                runner.claim.check_table(db, target, saved)
+        if layout is None or (saved is None and layout["table_oid"] != target.oid):
+            replicas.forget(db, target.schema, runner.name)
+            layout = Layout(table_oid=target.oid, file=None, columns={}, key=[], digest=None)
+        layout["table_oid"] = target.oid
+        if saved is None:
+            layout["digest"] = None
+        replicas.save_layout(db, target.schema, runner.name, layout)
+        self._layout = layout
+        if saved is not None and saved.checkpoint.topic == version.table.topic:
+            return saved.checkpoint
+        return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
+
+    def _check_site(self, version: TableVersion, checkpoint: Checkpoint) -> None:
+        """Stop on a cluster that a failover has left behind."""
+        lineage = version.cursor.lineage
+        if lineage.continues(checkpoint.topic_id):
+            lineage.check_failovers(self._runner.job, f"table {self._spec.table}", failovers_in(checkpoint.topic_id))
+            if lineage.has_failed_over(checkpoint.topic_id):
+                self._runner.warn_of_failover(version.table.topic)
+
+    def _retired(self, target: Target, types: dict[str, str]) -> list[str]:
+        """Return the columns that the sink has written, but that the source has dropped since."""
+        if self._spec.columns is not None:
+            return []
+        dropped = self._layout["columns"].keys() - types.keys()
+        return [column.name for column in target.columns if column.name in dropped and not column.is_generated]
+
+    def _check_columns(self, target: Target, types: dict[str, str]) -> None:
+        existing = {column.name for column in target.columns}
+        if missing := {name: kind for name, kind in types.items() if name not in existing}:
+            statement = ddl.add_columns(self._db, target, missing, self._retired(target, types))
+            raise self._error(f"the table lacks columns ({', '.join(missing)})", statement)
+        for column in target.columns:
+            if column.is_generated and column.name in target.key:
+                table = quoted(target.schema, target.name)
+                statement = f"ALTER TABLE {table} ALTER COLUMN {quoted(column.name)} DROP EXPRESSION"
+                raise self._error(f"the key column {column.name} is generated", statement)
+        for column in target.written:
+            kind = types[column.name]
+            if not ddl.rounds(column, kind):
+                continue
+            problem = f"column {column.name} rounds the source's {kind} values"
+            statement = ddl.change_type(target, column, kind)
+            previous = self._layout["columns"].get(column.name)
+            # Rounding may be intended in a table that was created that way, but a migration must not introduce it.
+            if previous is not None and not ddl.rounds(column, previous[2]):
+                raise self._error(problem, statement)
+            self._runner.log_once(statement, f"found that {problem}. To store them exactly, run {statement}")
+
+    def _replicate(self, version: TableVersion) -> None:
+        db = self._db
+        runner = self._runner
+        types = self._values.types(db, version)
+        target = self._prepare_target(version, types)
+        layout = Layout(
+            table_oid=target.oid,
+            file=one(db, "SELECT pg_relation_filenode($1::oid)::bigint", target.oid),
+            columns={column.name: [column.number, column.staged, types[column.name]] for column in target.written},
+            key=version.key,
+            digest=self._layout["digest"],
+        )
+        changes = version.changes_since(bookmark_of(self._checkpoint, layout) if layout == self._layout else None)
+        layout["digest"] = version.bookmark().digest
+        checkpoint = Checkpoint(version.table.topic, version.cursor.id_to_save, version.ends, time.time())
+        try:
+            with db.transaction():
+                runner.claim.save(db, target, checkpoint)
+                replicas.save_layout(db, target.schema, runner.name, layout)
+                db.execute("SET CONSTRAINTS ALL DEFERRED")
+                read, written = self._write(version, target, changes, self._retired(target, types))
+                runner.claim.count_on_commit(checkpoint, read=read, written=written)
+        except (psycopg.DataError, psycopg.IntegrityError) as error:
+            problem = f"PostgreSQL rejected a row ({reason(error)})"
+            raise self._error(problem, ddl.remedy(db, target, types, error)) from error
+        except ValueError as error:
+            raise self._error(str(error), None) from error
+        self._checkpoint = checkpoint
+        self._layout = layout
+        runner.claim.note_committed(checkpoint)
+
+    def _write(
+        self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]
+    ) -> tuple[int, int]:
+        """Apply the changes, or a snapshot if they are `None`. Return the numbers of records read and rows written."""
+        runner = self._runner
+        replica = Replica(self._db, runner.name, target)
+        written = 0
+        if changes is not None and changes.deleted_keys is not None:
+            keys = self._values.keys(version, target, changes.deleted_keys)
+            if keys is not None and replica.delete_keys(keys, self._layout):
+                written = keys.num_rows
+            else:
+                changes = None
+        for texts in self._values.rows(version, target, version.snapshot() if changes is None else changes.upserts):
+            runner.pause(0)
+            replica.stage(texts)
+            written += texts.num_rows
+            runner.newest = newest_rows(texts)
+        if changes is not None:
+            replica.upsert_staged(retired)
+            return changes.record_count, written
+        replica.delete_unstaged(self._layout)
+        replica.upsert_staged(retired)
+        if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
+            runner.log_once("other rows", f"keeps {count:,} rows of table {self._spec.table} that {version.name} lacks")
+        return written, written

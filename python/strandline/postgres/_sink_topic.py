@@ -1,0 +1,281 @@
+"""Writes the records of a topic to a table, one micro-batch per transaction."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, cast
+
+import psycopg
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._jobs.display import newest_rows
+from strandline._jobs.origins import failovers_in
+from strandline._jobs.pace import StepPace
+from strandline._jobs.topics import OF_RECORDS
+from strandline._sql.upstream import upstream_of
+from strandline.errors import PipelineError
+from strandline.postgres import _replica as replicas, _target as targets
+from strandline.postgres._cautions import cautions
+from strandline.postgres._database import quoted, reason, table_name
+from strandline.postgres._rows import Reader, chosen_fields, with_formats
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.topics import Ranges
+    from strandline._sql.upstream import Upstream
+    from strandline.postgres._database import Connection
+    from strandline.postgres._sink import SinkRunner
+    from strandline.postgres._sink_state import Checkpoint, Saved
+    from strandline.postgres._target import Target
+    from strandline.typing import ValueReading
+
+_OUT_OF_ORDER = " (sinks do not write rows in the order that a foreign key needs)"
+# A partition, an offset, and why the record there is invalid.
+Rejection = tuple[int, int, str]
+
+
+def _why(error: psycopg.Error, target: Target, row: pa.Table) -> str:
+    why = reason(error)
+    for at, column in enumerate(target.written):
+        if column.is_array and (row[f"c{at}"][0].as_py() or "").startswith("["):
+            why += f" (an array column does not accept a JSON list: make column {column.name} jsonb)"
+    return why + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else why
+
+
+def _upstream(runner: SinkRunner) -> Upstream | None:
+    if runner.spec.value_format != "debezium":
+        return None
+    return upstream_of(runner.client, runner.spec.topic, runner.pause)
+
+
+def describe_target(runner: SinkRunner, db: Connection) -> Target:
+    """Return the sink's table. If it is missing, the error outlines a `CREATE TABLE` statement."""
+    spec = runner.spec
+    if (target := targets.describe(db, spec)) is not None:
+        return target
+    names = [*(spec.columns or ())]
+    if not names and (upstream := _upstream(runner)) is not None:
+        names = upstream.columns
+    if not names:
+        with suppress(errors.KafkaError, ValueError):
+            scanned = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format)).columns
+            own = [*OF_RECORDS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
+            names = [name.removeprefix("value.") for name in scanned if name not in own]
+    parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
+    if spec.key:
+        parts.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
+    statement = f"CREATE TABLE {table_name(spec.table)} ({', '.join(parts)})"
+    raise PipelineError(f"table {spec.table} of {runner.title} does not exist: complete and run {statement}")
+
+
+class TopicSteps:
+    """The micro-batches of one connection."""
+
+    def __init__(self, runner: SinkRunner, db: Connection) -> None:
+        """Verify the checkpoint, and take ownership of it."""
+        self._runner = runner
+        self._db = db
+        self._target = describe_target(runner, db)
+        self._checkpoint = runner.claim.acquire(db, self._target, self._resume)
+        targets.create_stage(db, self._target)
+
+    def _needs_reset(self, problem: str) -> PipelineError:
+        advice = "call reset() to start over and keep the existing rows, or reset(clear=True) to delete them too"
+        return PipelineError(f"{self._runner.title} cannot continue, because {problem}: {advice}")
+
+    def _resume(self, saved: Saved | None) -> Checkpoint:
+        runner = self._runner
+        topic = runner.spec.topic
+        checkpoint = runner.first_checkpoint() if saved is None else saved.checkpoint
+        if checkpoint.topic != topic:
+            raise self._needs_reset(f"its topic was {checkpoint.topic} and not {topic}")
+        if saved is not None:
+            runner.claim.check_table(self._db, self._target, saved)
+        cursor = self._cursor = runner.new_cursor(checkpoint.topic_id)
+        cursor.lineage.check_failovers(runner.job, f"table {runner.spec.table}", failovers_in(checkpoint.topic_id))
+        if cursor.has_failed_over:
+            runner.warn_of_failover(topic)
+        cursor.positions = cursor.rewound(checkpoint.offsets)
+        replicas.forget(self._db, self._target.schema, runner.name)
+        return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
+
+    def run(self, arrivals: Arrivals) -> None:
+        """Write micro-batches until the run is stopped, or has reached `until`."""
+        runner = self._runner
+        cursor = self._cursor
+        # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
+        milestone = time.time(), cursor.checked_log().positions
+        for sentence in cautions(self._db, runner.spec, self._target):
+            runner.log_once(sentence, sentence)
+        runner.note_begun()
+        pace = StepPace()
+        while True:
+            began = monotonic()
+            now = time.time()
+            ends = cursor.checked_log().positions
+            if not cursor.unread(milestone[1]):
+                self._checkpoint = self._checkpoint._replace(unread_since=milestone[0])
+                milestone = now, ends
+            if runner.until is not None:
+                ends = runner.goal = runner.goal or ends
+            if unread := cursor.unread(ends):
+                self._step(unread, milestone)
+                pace.note_step(began, monotonic())
+            elif runner.until is None:
+                runner.check_claim(self._db, self._target)
+            runner.note_success()
+            if cursor.unread(ends):
+                runner.pause(0)
+            elif runner.until is not None:
+                runner.report(lag=0)
+                return
+            elif seconds := pace.rest(monotonic()):
+                runner.pause(seconds)
+            else:
+                arrivals.wait({(runner.spec.topic, partition): end for partition, end in ends.items()})
+
+    def _check_same_table(self, oid: int | None) -> None:
+        if oid != self._target.oid:
+            raise self._needs_reset(f"table {self._runner.spec.table} was recreated")
+
+    def _step(self, unread: Ranges, milestone: tuple[float, dict[int, int]]) -> None:
+        runner = self._runner
+        db = self._db
+        target = describe_target(runner, db)
+        if target != self._target:
+            self._check_same_table(target.oid)
+            self._target = target
+            targets.create_stage(db, target)
+        if runner.spec.key:
+            self._cursor.check_tombstones(unread, self._checkpoint.unread_since)
+        limit = runner.spec.batch_rows
+        share = max(1, limit // len(unread))
+        ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in [*unread.items()][:limit]}
+        runner.spec = with_formats(runner.spec, partial(self._cursor.scan, ranges))
+        reader = Reader(runner.spec, target, self._cursor.scan)
+        rows, count, ends = reader.read(ranges)
+        self._check_fields(reader)
+        checkpoint = self._checkpoint._replace(offsets=self._cursor.positions | ends)
+        if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone[1].items()):
+            checkpoint = checkpoint._replace(unread_since=milestone[0])
+        with db.transaction():
+            runner.claim.save(db, target, checkpoint)
+            # A deferred constraint would fail at the commit, where no row can be named.
+            db.execute("SET CONSTRAINTS ALL IMMEDIATE")
+            rejected = len(self._write(db, target, rows)) if rows.num_rows else 0
+            self._check_same_table(targets.oid_of(db, runner.spec.table))
+            runner.claim.count_on_commit(checkpoint, read=count, written=rows.num_rows - rejected, rejected=rejected)
+        self._checkpoint = checkpoint
+        self._cursor.positions = checkpoint.offsets
+        if rows.num_rows:
+            names = [column.name for column in target.written]
+            runner.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
+        runner.claim.note_committed(checkpoint)
+
+    def _check_chosen(self) -> bool:
+        """Stop if `columns` has a field that the captured table lacks. Return whether the topic is a capture's."""
+        if self._runner.spec.columns is None or (upstream := _upstream(self._runner)) is None:
+            return False
+        if missing := [it for it in chosen_fields(self._runner.spec) if it not in upstream.columns]:
+            problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
+            advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
+            raise PipelineError(f"{self._runner.title} has stopped, because {problem}: {advice}")
+        return True
+
+    def _check_fields(self, reader: Reader) -> None:
+        """Stop before a step that would lose a field, or write nulls for a column that is gone."""
+        if self._runner.spec.columns is None:
+            if lacking := self._without_dropped(reader.left_out):
+                raise reader.lacks_columns(lacking)
+        elif not self._check_chosen() and reader.left_out:
+            # Any other topic may have a field that is only rare.
+            for field in sorted(reader.empty_fields):
+                others = ", ".join(reader.left_out[:10])
+                sentence = f"has found no value for the field {field!r} of columns=, but the records have {others}"
+                self._runner.log_once(f"field {field}", f"{sentence}. It writes null, so check the name")
+
+    def _without_dropped(self, fields: list[str]) -> list[str]:
+        """Return the fields that a copy needs. A later event replaces each row with a column that was dropped."""
+        while fields and self._runner.spec.key and (upstream := _upstream(self._runner)) is not None:
+            if (needed := [it for it in fields if it in upstream.columns]) or not upstream.reading:
+                self._runner.report(waits_for=None)
+                return needed
+            if self._runner.until is not None:
+                break
+            self._runner.wait_for(f"the capture to read table {upstream.title}")
+        return fields
+
+    def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
+        """Write the rows that fit, and return the others. Without ``errors="reject"`` the first of those stops it."""
+        is_bad, stops = rows["reason"].is_valid(), self._runner.spec.errors == "raise"
+        bad = rows.select(["partition", "offset", "reason"]).filter(is_bad)
+        if bad.num_rows:
+            rows = rows[: pc.index(is_bad, True).as_py()] if stops else rows.filter(pc.invert(is_bad))
+        rejected = []
+        for found in (self._misfits(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
+            for partition, offset, why in found:
+                if stops:
+                    raise self._cannot_write(partition, offset, why)
+                rejected.append((partition, offset, why))
+        if rejected:
+            self._reject(db, target, rejected)
+        return rejected
+
+    def _cannot_write(self, partition: int, offset: int, why: str) -> PipelineError:
+        spec = self._runner.spec
+        record = f"the record at offset {offset} of {spec.topic}-{partition}"
+        advice = 'Change the table, or pass errors="reject" to write such records to strandline_rejected'
+        if why.endswith(_OUT_OF_ORDER):
+            advice = "Drop the foreign key, or insert the referenced row"
+        return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {advice}")
+
+    def _misfits(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
+        """Write rows in their order. Halve a part that fails until a row that does not fit is alone, and yield that."""
+        first = 0
+        size = rows.num_rows
+        # The end of the last part that has failed, and the place after the last row that did not fit.
+        suspect_end = after_misfit = 0
+        # The rows in the temporary table, where also those of a failed part slow down each later one.
+        staged = 0
+        while first < rows.num_rows:
+            self._runner.pause(0)
+            part = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
+            if staged > targets.STALE_ROWS:
+                targets.truncate_stage(db, target)
+                staged = 0
+            staged += part.num_rows
+            error = targets.try_to_write(db, target, part, is_last=first + part.num_rows == rows.num_rows)
+            if error is None:
+                first += part.num_rows
+                size *= 2
+            elif part.num_rows > 1:
+                suspect_end = first + part.num_rows
+            else:
+                yield part["partition"][0].as_py(), part["offset"][0].as_py(), _why(error, target, part)
+                first += 1
+                # The next misfit may well be as far away as this one was.
+                size = first - after_misfit
+                suspect_end = after_misfit = first
+
+    def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
+        table = quoted(target.schema, "strandline_rejected")
+        with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
+            for partition in sorted({it[0] for it in rejected}):
+                reasons = {offset: why.replace("\0", "\\u0000") for at, offset, why in rejected if at == partition}
+                scan = self._cursor.scan({partition: (min(reasons), max(reasons) + 1)}, columns=["offset", "value"])
+                values: dict[int, bytes | None] = {}
+                for batch in scan.to_batches():
+                    found = batch.filter(pc.is_in(batch["offset"], pa.array(reasons)))
+                    values.update(zip(*found.to_pydict().values(), strict=True))
+                for offset, why in sorted(reasons.items()):
+                    copy.write_row(
+                        [self._runner.name, self._runner.spec.topic, partition, offset, why, values.get(offset)]
+                    )
+        self._runner.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0][2]}")

@@ -1,0 +1,275 @@
+"""Sinks and exports replicate `CAPTURE.TABLE` and `views.NAME`, through migrations and crashes."""
+
+import random
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import psycopg.rows
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._jobs.log import StateLog
+from strandline.export._delta_store import DeltaStore
+from strandline.postgres._replica import Replica
+from strandline.postgres._sink_state import Claim
+from support.advice import failure, follow_reset, statement_in
+from support.captures import Case
+from support.lakes import delta_rows
+from support.postgres import PASSWORD, Database
+from support.replicas import SCALARS, Crashes, as_bag, exported, queried, select_list
+from support.soak import TIMES
+from support.views import put
+from support.waiting import until
+
+
+def sink_of(case: Case, source: str | None = None, **options: Any) -> sl.Sink:
+    return case.cluster.sink(f"{case.name}-copy", source or f"{case.name}.t", case.url, table="copy", **options)
+
+
+def export_of(case: Case, path: Path, **options: Any) -> sl.Export:
+    return case.cluster.export(f"{case.name}-lake", f"{case.name}.t", path, format="delta", **options)
+
+
+def follow(case: Case, sink: sl.Sink, *patterns: str) -> None:
+    """Run the statement in each expected error, and then the sink."""
+    for pattern in patterns:
+        case.db(statement_in(failure(sink, pattern)))
+    sink.run(until="latest")
+
+
+def bag_of(db: Database, query: str) -> Counter[str]:
+    with db.connect(row_factory=psycopg.rows.dict_row) as connection:
+        return as_bag(connection.execute(query))
+
+
+def refresh(case: Case, select: str, key: Any, numbers: dict[int, int | None]) -> sl.Sink:
+    """Change the rows behind a view, run it, and return its sink."""
+    put(case.cluster, f"{case.name}_rows", {id: n and {"id": id, "n": n} for id, n in numbers.items()})
+    query = f"SELECT {select} FROM latest.{case.name}_rows GROUP BY ALL"
+    case.cluster.view(f"{case.name}_view", query, key=key).run(until="latest")
+    return sink_of(case, f"views.{case.name}_view")
+
+
+def random_migration(chance: random.Random, columns: list[str], new: str) -> str:
+    action = chance.choice(["add", "drop", "rename", "retype", "rekey", "truncate"]) if columns else "add"
+    if action == "add":
+        columns.append(new)
+        return f"ALTER TABLE t ADD {new} int {chance.choice(['', 'NOT NULL DEFAULT 7'])}"
+    if action == "drop":
+        return f"ALTER TABLE t DROP {columns.pop()}"
+    if action == "rename":
+        columns.append(new)
+        return f"ALTER TABLE t RENAME {columns.pop(0)} TO {new}"
+    if action == "retype":
+        return f"ALTER TABLE t ALTER {columns[0]} TYPE numeric(12, {chance.randrange(1, 5)}) USING {columns[0]} / 3.0"
+    if action == "rekey":
+        return f"ALTER TABLE t ALTER id TYPE {chance.choice(['bigint', 'numeric(9, 1)'])}"
+    return "TRUNCATE t"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(TIMES))
+def test_random_writes_migrations_and_crashes(
+    small: Case, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    chance = random.Random(seed)
+    methods = [(StateLog, "commit"), (DeltaStore, "merge"), (DeltaStore, "replace")]
+    crashes = Crashes(monkeypatch, seed, *methods, (Replica, "upsert_staged"), (Claim, "note_committed"))
+    db = small.db
+    sink = sink_of(small)
+    export = export_of(small, tmp_path)
+    follow(small, sink, "CREATE TABLE")
+    export.run(until="latest")
+    columns: list[str] = []
+
+    def sink_survives() -> bool:
+        for _ in range(10):
+            try:
+                return crashes.survives(sink)
+            except sl.PipelineError as error:
+                db(statement_in(str(error)))
+        pytest.fail("the advice did not help")
+
+    for turn in range(14):
+        if chance.random() < 0.5:
+            db(random_migration(chance, columns, f"c{turn}"))
+        rows = ", ".join(f"({id}, {turn})" for id in chance.sample(range(8), 3))
+        db(f"INSERT INTO t (id, v) VALUES {rows} ON CONFLICT (id) DO UPDATE SET v = excluded.v")
+        small.after(f"DELETE FROM t WHERE id = {chance.randrange(8)}")
+        before = exported(tmp_path)
+        expected = bag_of(db, "TABLE t")
+        allowed = [expected] if crashes.survives(export) else [expected, before]
+        assert exported(tmp_path) in allowed
+        copied = db("SELECT id, v FROM copy ORDER BY id")
+        if sink_survives() or db("SELECT id, v FROM copy ORDER BY id") != copied:
+            names = ", ".join(["id", "v", *columns])
+            assert db(f"SELECT {names} FROM copy ORDER BY id") == db(f"SELECT {names} FROM t ORDER BY id")
+    assert crashes.count
+
+
+VALUES = {
+    "bool": "t",
+    "real": "-Infinity",
+    "float8": "NaN",
+    "numeric": "1.10",
+    "varchar(9)": "",
+    "char(3)": "a",
+    "bytea": "\\x00ff",
+    "date": "2026-03-01",
+    "time": "24:00",
+    "timetz": "01:02+03",
+    "timestamp(3)": "2026-03-01 01:02:03.004",
+    "timestamptz": "9999-12-31 05:00+05",
+    "interval": "1 mon -1 day 3.5 s",
+    "uuid": "00000000-0000-0000-0000-000000000007",
+    "jsonb": '{"a": 1.10}',
+    "int[]": "{1,NULL}",
+    "mood": "glad",
+}
+
+
+def test_captured_types_survive_as_values_and_as_keys(case: Case, tmp_path: Path) -> None:
+    case.db("CREATE TYPE mood AS ENUM ('glad')")
+    columns = ", ".join(f'"{kind}" {kind}' for kind in VALUES)
+    key = ", ".join(f'"{kind}"' for kind in VALUES)
+    values = ", ".join(f"'{value}'" for value in VALUES.values())
+    case.db.table("t", f'id int, {columns}, op json, "a.""b%" bytea, PRIMARY KEY (id, {key})')
+    case.after()
+    follow(case, sink_of(case), "CREATE TABLE")
+    export_of(case, tmp_path).run(until="latest")
+    changes = [f"INSERT INTO t SELECT generate_series(1, 3), {values}", "UPDATE t SET op = '[ ]', id = 4 WHERE id = 1"]
+    for statement, count in zip(changes, [3, 2], strict=True):
+        case.after(statement)
+        assert export_of(case, tmp_path).run(until="latest").written == count
+        assert exported(tmp_path) == queried(case.cluster, f"{case.name}.t")
+        assert sink_of(case).run(until="latest").written == count
+        assert case.db("SELECT copy::text FROM copy ORDER BY id") == case.db("SELECT t::text FROM t ORDER BY id")
+
+
+def test_view_types_survive_as_values_and_as_keys(case: Case) -> None:
+    select = select_list(SCALARS | {"id": "id", "nested": "{'a': [n, NULL]}", "tags": r"""['a"\', NULL, ''][2 - n:]"""})
+    sink = refresh(case, select, list(SCALARS), {1: 1, 2: 2, 3: 3})
+    case.db(statement_in(failure(sink, "CREATE TABLE")).replace('"tags" jsonb', '"tags" text[]'))
+    for changes in ({}, {1: None, 3: None, 4: 3}):
+        refresh(case, select, list(SCALARS), changes).run(until="latest")
+        expected = case.cluster.sql(f"SELECT * REPLACE (float::TEXT AS float) FROM views.{case.name}_view")
+        rows = [dict(zip(expected.columns, row, strict=True)) for row in expected.fetchall()]
+        assert bag_of(case.db, "TABLE copy") == as_bag(rows)
+
+
+@pytest.mark.parametrize(("kind", "value"), [("date", "infinity"), ("timestamptz", "-infinity"), ("numeric", "NaN")])
+def test_a_value_that_delta_lacks_can_be_excluded_or_changed(
+    small: Case, tmp_path: Path, kind: str, value: str
+) -> None:
+    small.after(f"ALTER TABLE t ADD odd {kind} DEFAULT '{value}'")
+    failure(export_of(small, tmp_path), "odd.*exclude the column.*columns=")
+    assert export_of(small, tmp_path, columns=["id", "v"]).run(until="latest").written == 2
+    small.after("UPDATE t SET odd = NULL")
+    assert export_of(small, tmp_path).run(until="latest").written == 2
+
+
+def test_a_declared_schema_reads_captured_bytes_and_floats(small: Case, tmp_path: Path) -> None:
+    small.after("ALTER TABLE t ADD digest bytea DEFAULT '\\x00ff', ADD score float8 DEFAULT '-Infinity'")
+    schema = pa.schema([("id", pa.int32()), ("digest", pa.binary()), pa.field("score", pa.float64(), nullable=False)])
+    options: dict[str, Any] = {"format": "delta", "key": "id", "value_format": "debezium", "schema": schema}
+    export = small.cluster.export(f"{small.name}-lake", small.topic, tmp_path, **options)
+    export.run(until="latest")
+    small.after("UPDATE t SET digest = NULL, score = 1e-300 WHERE id = 1")
+    assert export.run(until="latest").read == 1
+    expected = {"id": [1, 2], "digest": [None, b"\0\xff"], "score": [1e-300, float("-inf")]}
+    assert delta_rows(tmp_path).sort_by("id").to_pydict() == expected
+
+
+def test_a_sink_deletes_only_the_rows_that_it_has_written(small: Case) -> None:
+    small.db("CREATE TABLE copy (id int PRIMARY KEY, v int, note text DEFAULT 'new'); INSERT INTO copy VALUES (9, 9)")
+    sink = sink_of(small)
+    follow(small, sink)
+    small.db("UPDATE copy SET note = 'mine'")
+    small.after("INSERT INTO t VALUES (9, 0); DELETE FROM t WHERE id = 9")
+    follow(small, sink)
+    # The recreated topic has no tombstone for the deleted row.
+    small.db("DELETE FROM t WHERE id = 1")
+    small.capture().reset()
+    small.cluster.topic(small.topic).delete()
+    small.capture().run(until="latest")
+    sink.reset()
+    follow(small, sink)
+    assert small.db("TABLE copy ORDER BY id") == [(2, 2, "mine"), (9, 9, "mine")]
+    sink.reset(clear=True)
+    assert small.db("SELECT id FROM copy") == [(9,)]
+    follow(small, sink)
+    sink.delete()
+    assert small.db("SELECT name FROM strandline_keys UNION SELECT name FROM strandline_replicas") == []
+
+
+def test_each_recommended_statement_lets_the_sink_resume(small: Case) -> None:
+    small.db("CREATE TABLE copy (id int GENERATED ALWAYS AS (0) STORED PRIMARY KEY, v int NOT NULL)")
+    sink = sink_of(small)
+    follow(small, sink, "DROP EXPRESSION")
+    for migration, advice in [
+        ("ALTER TABLE t RENAME v TO w", 'ADD COLUMN "w" integer, ALTER COLUMN "v" DROP NOT NULL'),
+        ("ALTER TABLE t ALTER w TYPE numeric(9, 1)", r"TYPE numeric\(9,1\)"),
+        ("ALTER TABLE t ALTER w TYPE numeric(9, 3) USING w / 8", "rounds"),
+        ("CREATE UNIQUE INDEX ON copy (w); UPDATE t SET w = 0.125", "DROP INDEX"),
+        ("ALTER TABLE copy ALTER w SET NOT NULL; UPDATE t SET w = NULL WHERE id = 1", "DROP NOT NULL"),
+    ]:
+        small.after(migration)
+        follow(small, sink, advice)
+        assert small.db("TABLE copy ORDER BY id") == small.db("SELECT id, NULL, w FROM t ORDER BY id")
+
+
+def test_a_sink_follows_a_change_of_key(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+    follow(case, refresh(case, "n, count(*) AS id", "n", {1: 5, 2: 5}), "CREATE TABLE")
+    follow(case, refresh(case, "n, id", "id", {}), "DROP CONSTRAINT")
+    case.db(statement_in(next(message for message in caplog.messages if "may scan" in message)))
+    case.db("ALTER TABLE copy RENAME id TO number")
+    follow(case, refresh(case, "n, id AS number", "number", {1: None}))
+    assert case.db("TABLE copy") == [(5, 2)]
+    case.db("ALTER TABLE copy DROP number; INSERT INTO copy VALUES (0)")
+    sink = refresh(case, "max(n) AS n", None, {})
+    message = failure(sink, "delete those rows yourself")
+    case.db(f"DELETE FROM copy WHERE n = 5; {statement_in(message)}")
+    follow(case, sink)
+    follow(case, refresh(case, "max(n) AS n", None, {3: 7}))
+    assert case.db("TABLE copy ORDER BY n") == [(0,), (7,)]
+
+
+def test_an_emptied_or_replaced_table_is_filled_again(small: Case) -> None:
+    sink = sink_of(small, columns={"number": "id"})
+    follow(small, sink, "CREATE TABLE")
+    for statement in ("TRUNCATE copy", "DROP TABLE copy; CREATE TABLE copy (number int)"):
+        small.db(statement)
+        assert sink.run(until="latest").written == 2
+    small.db("DROP TABLE copy; CREATE TABLE copy AS SELECT 1 AS number")
+    small.after("DELETE FROM t WHERE id = 1")
+    follow_reset(sink, failure(sink, "is not the one"), "")
+    assert small.db("TABLE copy ORDER BY 1") == [(1,), (2,)]
+
+
+def test_a_second_role_is_told_its_grants(small: Case) -> None:
+    failure(sink_of(small, errors="reject"), "remove errors=")
+    follow(small, sink_of(small), "CREATE TABLE")
+    small.db.server.admin(f"CREATE ROLE {small.name} LOGIN PASSWORD '{PASSWORD}'")
+    url = small.url.replace("app:", f"{small.name}:")
+    follow(small, small.cluster.sink(f"{small.name}-2", f"{small.name}.t", url, table="copy"), "strandline_keys")
+
+
+def test_running_replicas_never_show_half_a_transaction(small: Case, tmp_path: Path) -> None:
+    sink = sink_of(small, batch_rows=1)
+    export = export_of(small, tmp_path, every="10ms")
+    follow(small, sink, "CREATE TABLE")
+    export.run(until="latest")
+
+    def has_arrived(value: int) -> bool:
+        replicas = [delta_rows(tmp_path)["v"].to_pylist(), [v for (v,) in small.db("SELECT v FROM copy")]]
+        assert list(map(sum, replicas)) == [3, 3]
+        return all(value in replica for replica in replicas)
+
+    with small.capture().start(), sink.start(), export.start():
+        for value in range(3, 7):
+            if value == 5:
+                small.db("ALTER TABLE t ALTER v TYPE bigint")
+            small.db("UPDATE t SET v = v - 1 WHERE id = 1; UPDATE t SET v = v + 1 WHERE id = 2")
+            until("both replicas have the transfer", lambda value=value: has_arrived(value))

@@ -1,0 +1,251 @@
+"""The export of a topic verifies its target and its columns, and the advice in its errors works."""
+
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import deltalake
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._jobs.log import StateLog
+from strandline.export._delta import DeltaTarget
+from strandline.export._parquet import ParquetTarget
+from support.advice import failure, follow_reset
+from support.lakes import Lake
+from support.pipelines import CrashError
+from support.waiting import until
+
+KEYED: dict[str, Any] = {"schema": {"id": pa.int64(), "n": pa.int64()}, "key": "id"}
+WITH_CITY = {"n": pa.int64(), "city": pa.string()}
+each_reset = pytest.mark.parametrize("argument", ["start", "clear"])
+
+
+@pytest.fixture
+def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 1)
+    monkeypatch.setattr("strandline.export._reader.STEP_BYTES", 1)
+
+
+@each_reset
+def test_a_new_cluster_does_not_duplicate_rows(lake: Lake, argument: str) -> None:
+    lake.send([1])
+    lake.run()
+    with sl.Cluster() as lake.cluster:
+        lake.topic = lake.cluster.create_topic(lake.topic.name)
+        lake.send([2])
+        failure(lake.export(), "could be duplicated")
+        follow_reset(lake.export(), failure(lake.export(), "could be duplicated"), argument)
+    assert lake.column() == ([1, 2] if argument == "start" else [2])
+
+
+@each_reset
+def test_recovery_from_expired_records(lake: Lake, argument: str) -> None:
+    lake.send([0, 1])
+    lake.run()
+    lake.send([2, 3, 4])
+    lake.cluster.admin().delete_records({(lake.topic.name, 0): 2})
+    follow_reset(lake.export(), failure(lake.export(), "has deleted offsets 1 to 1"), argument)
+    assert lake.run().written == 0
+    assert lake.column() == ([0, 1, 3, 4] if argument == "start" else [1, 3, 4])
+
+
+@each_reset
+def test_recovery_from_a_recreated_topic(lake: Lake, argument: str) -> None:
+    lake.send([1])
+    lake.run()
+    lake.topic.delete()
+    lake.topic = lake.cluster.create_topic(lake.topic.name)
+    lake.send([2])
+    follow_reset(lake.export(), failure(lake.export(), "was deleted and"), argument)
+    assert lake.column() == ([1, 2] if argument == "start" else [2])
+
+
+@pytest.mark.parametrize("later", [[], [3, 4]])
+def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int]) -> None:
+    with sl.Cluster() as cluster:
+        lake = Lake(cluster, lake.target, lake.format)
+        lake.send([1])
+        lake.run()
+        with cluster.fork() as fork:
+            lake.send([2])
+            lake.run()
+            lake.cluster = fork
+            lake.send(later, partition=0)
+            follow_reset(lake.export(), failure(lake.export(), "duplicated or skipped|that log ends at"), "start")
+    assert lake.column() == [1, 2, *later]
+
+
+def test_clearing_allows_other_types_and_partitioning(lake: Lake) -> None:
+    lake.send([{"n": 1, "city": "a"}])
+    lake.run(schema={"n": pa.int32()})
+    lake.send([{"n": 2**40, "city": "b"}])
+    failure(lake.export(schema={"n": pa.int32()}), "Change the schema")
+    follow_reset(lake.export(), failure(lake.export(), "was written as int32"), "clear")
+    partitioned = lake.export(schema=WITH_CITY, partition_by="city")
+    follow_reset(partitioned, failure(partitioned, "its partition_by was"), "clear")
+    assert lake.rows().sort_by("n").to_pydict() == {"n": [1, 2**40], "city": ["a", "b"]}
+
+
+def test_an_existing_table_is_reported_and_kept(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    deltalake.write_deltalake(table.target, pa.table({"n": [0], "city": ["a"]}), partition_by="city")
+    table.send([{"n": 1, "city": "a"}])
+    failure(table.export(schema=WITH_CITY), r"pass partition_by=\['city'\]")
+    table.run(schema=WITH_CITY, partition_by=["city"])
+    assert "that its checkpoint does not cover" in caplog.text
+    assert table.column() == [0, 1]
+
+
+def test_missing_output_is_reported(lake: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    for number in (1, 2):
+        lake.send([number])
+        lake.run()
+    assert caplog.messages == []
+    if lake.format == "delta":
+        deltalake.DeltaTable(lake.target).restore(0)
+    else:
+        lake.paths()[0].unlink()
+    lake.run()
+    follow_reset(lake.export(), caplog.text, "clear")
+    assert lake.column() == [1, 2]
+
+
+def test_a_deleted_table_is_written_again(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    table.send([1])
+    with table.export(every="10ms").start() as run:
+        until("the row is written", lambda: run.status().written == 1)
+        shutil.rmtree(table.target)
+        table.send([2])
+        until("both rows are written", lambda: run.status().written == 3)
+    assert "lacks rows it had exported" in caplog.text
+    assert table.column() == [1, 2]
+
+
+def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake) -> None:
+    table.send([1])
+    table.run()
+    rows = table.rows()
+    shutil.rmtree(table.target)
+    deltalake.write_deltalake(table.target, rows)
+    table.send([2])
+    follow_reset(table.export(), failure(table.export(), "has lost the export's offsets"), "start")
+    assert table.column() == [1, 2]
+
+
+def test_reset_fills_a_new_directory(files: Lake, tmp_path: Path) -> None:
+    files.send([1])
+    files.run()
+    files.target = tmp_path / "other"
+    follow_reset(files.export(), failure(files.export(), "has none of its files"), "")
+    assert files.column() == [1]
+
+
+def test_a_running_export_tolerates_maintenance(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    with table.export(**KEYED, every="10ms").start() as run:
+        for count, id in enumerate([1, 2, 1], 1):
+            table.send([{"id": id, "n": count}])
+            until("the row is written", lambda count=count: run.status().written == count)
+            other = deltalake.DeltaTable(table.target)
+            other.optimize.compact()
+            other.vacuum(0, dry_run=False, enforce_retention_duration=False)
+            other.create_checkpoint()
+    assert table.column() == [2, 3]
+    assert caplog.messages == []
+
+
+def test_a_violated_constraint_is_not_retried_indefinitely(table: Lake) -> None:
+    table.send([1])
+    table.run()
+    deltalake.DeltaTable(table.target).alter.add_constraint({"positive": "n > 0"})
+    table.send([-1])
+    failure(table.export(), "cannot use")
+
+
+def test_the_suggested_schema_can_be_pasted(lake: Lake) -> None:
+    row = {"n": 1, 'a "b"': [0.5], "key": {"ok": True}, "note": None, "error": "x"}
+    lake.send([row])
+    [declaration] = re.findall(r"schema=(\{.*\})", failure(lake.export(schema=None), "infers none"))
+    lake.run(schema=eval(declaration, {"pa": pa}))
+    assert lake.rows().to_pylist() == [row]
+
+
+def test_the_suggested_types_work(table: Lake) -> None:
+    table.send([{"at": "2026-01-01T01:02:03", "time": "01:02:03"}])
+    failure(table.export(schema={"at": pa.timestamp("ns")}), r'declare it as pa.timestamp\("us"\)')
+    failure(table.export(schema={"time": pa.time64("us")}), r"declare it as pa.string\(\)")
+    failure(table.export(schema={"at": pa.string()}, partition_by=sl.day("at")), "declare it as a timestamp")
+    assert table.run(schema={"at": pa.timestamp("us"), "time": pa.string()}, partition_by=sl.day("at")).written == 1
+
+
+@pytest.mark.parametrize("keep", [False, True])
+def test_a_field_that_the_source_lacks_is_reported(lake: Lake, caplog: pytest.LogCaptureFixture, keep: bool) -> None:
+    with lake.cluster.producer() as producer:
+        producer.send_table(lake.topic, [{"city": "a", "n": 1}], key="city", keep=keep)
+    lake.send([{"n": 2, "tip": None}])
+    lake.run(schema=WITH_CITY | {"tip": pa.int64()})
+    assert re.findall(r"writes nulls for the field '(\w+)'.*keep=True", caplog.text) == ([] if keep else ["city"])
+
+
+@pytest.mark.usefixtures("tiny_batches")
+def test_a_new_column_is_backfilled_without_showing_old_rows(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    table.send([{"id": id, "n": n, "tip": 10 * n} for id, n in [(1, 1), (2, 2), (3, 3), (1, 4)]])
+    table.send([None], key="3")
+    table.run(**KEYED)
+    write = DeltaTarget.write
+    writes = []
+
+    def checked(*arguments: Any) -> None:
+        write(*arguments)
+        writes.append(table.column())
+        if len(writes) in (1, 3):
+            raise CrashError
+
+    monkeypatch.setattr(DeltaTarget, "write", checked)
+    wider = table.export(schema=KEYED["schema"] | {"tip": pa.int64()}, key="id")
+    for _ in range(2):
+        with pytest.raises(CrashError):
+            wider.run(until="latest")
+    wider.run(until="latest")
+    assert table.column("tip") == [20, 40]
+    assert all(numbers == [2, 4] for numbers in writes)
+    assert wider.run(until="latest").read == 0
+
+
+@pytest.mark.usefixtures("tiny_batches")
+def test_an_invalid_record_stops_a_keyed_export_only_until_it_is_superseded(table: Lake) -> None:
+    table.send([{"id": 1, "n": "bad"}, {"id": 2, "n": 2}], partition=0, key="same")
+    failure(table.export(**KEYED), "offset 0")
+    table.send([{"id": 1, "n": 1}])
+    table.run(**KEYED)
+    assert table.column() == [1, 2]
+
+
+def test_partition_directories_follow_hive(files: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    files.send({"n": n, "city": city} for n, city in enumerate(["", None, "5 €"]))
+    files.run(schema=WITH_CITY, partition_by="city")
+    assert [path.parent.name for path in files.paths()] == ["city=5%20€", "city=__HIVE_DEFAULT_PARTITION__"]
+    assert files.column() == [0, 1, 2]
+    assert "writes empty strings in the partition column 'city' as null" in caplog.text
+
+
+def test_an_unfinished_batch_keeps_its_legacy_directory_names(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    commit = StateLog.commit
+
+    def commit_legacy(log: Any, state: Any, *offsets: Any) -> None:
+        commit(log, {name: state[name] for name in state.keys() - {"hive_paths", "files", "finished"}}, *offsets)
+
+    def crash(*_: object) -> None:
+        raise CrashError
+
+    files.send([{"n": 1, "city": ""}, {"n": 2, "city": "€"}])
+    monkeypatch.setattr(StateLog, "commit", commit_legacy)
+    monkeypatch.setattr(ParquetTarget, "write", crash)
+    with pytest.raises(CrashError):
+        files.run(schema=WITH_CITY, partition_by="city")
+    monkeypatch.undo()
+    files.send([{"n": 3, "city": "€"}])
+    files.run(schema=WITH_CITY, partition_by="city")
+    assert [path.parent.name for path in files.paths()] == ["city=", "city=%E2%82%AC", "city=€"]
+    assert files.column("city") == ["", "€", "€"]
