@@ -29,6 +29,7 @@ from typing_extensions import Self, Unpack, disjoint_base
 
 from strandline.errors import KafkaError
 from strandline.export import Export
+from strandline.export._specs import TimePart
 from strandline.group import Group
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
@@ -75,7 +76,6 @@ from strandline.typing import (
     ConfigValue,
     Dataclass,
     Duration,
-    ExportOptions,
     Headers,
     Input,
     KeyReading,
@@ -98,7 +98,6 @@ from strandline.typing import (
     ScanOptions,
     Schema,
     Settings,
-    SinkOptions,
     Size,
     TopicName,
     Topics,
@@ -828,25 +827,85 @@ class _Connected:
         ...     cluster.sql("FROM views.revenue").fetchall()
         [(42,)]
         """
-    def export(self, name: str, topic: TopicName, target: PathName, **options: Unpack[ExportOptions]) -> Export:
-        """Create an export: the records of a topic, written to Parquet files or a Delta table exactly once.
+    def export(
+        self,
+        name: str,
+        topic: TopicName,
+        target: PathName,
+        *,
+        format: Literal["parquet", "delta"] = "parquet",
+        schema: ReadSchema | None = None,
+        partition_by: str | TimePart | Sequence[str | TimePart] | None = None,
+        key: str | Sequence[str] | None = None,
+        every: Duration = "1m",
+        start: Position = "earliest",
+        errors: Literal["raise", "reject"] = "raise",
+        columns: Sequence[str] | Mapping[str, str] | None = None,
+        partitions: Numbers | None = None,
+        key_format: KeyReading = "text",
+        value_format: ValueReading = "auto",
+        storage_options: Mapping[str, object] | None = None,
+    ) -> Export:
+        """Create a job that writes a topic, view or captured table to Parquet or Delta, exactly once.
 
-        It sends no request yet.
+        No request is sent until the job runs.
 
         Parameters
         ----------
         name : str
-            An export continues where the last one of this name has stopped.
+            The job's name. An export resumes from the checkpoint of the last run with this name.
         topic : str or Topic
+            The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+            captured table supplies its own columns, types and key, and requires `format="delta"`.
         target : path-like
-            A folder, or the URL of one in S3, GCS or Azure.
-        **options
-            `format`, `schema`, `partition_by`, `every`, `key` and the other keywords of `Export`.
+            A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+        format : {"parquet", "delta"}, default "parquet"
+            The output format. Delta requires the `delta` extra.
+        schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+            The fields of a topic's values. Required unless they have a schema in a registry: types are never
+            inferred.
+        partition_by : str, day, hour or a list of those, optional
+            The columns for Hive-style partition directories, such as `day=2026-03-01`.
+        key : str or list of str, optional
+            The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
+            delete event deletes its row. By default each record of a topic is appended, and tombstones are
+            skipped.
+        every : float, str or timedelta, default "1m"
+            The longest time that a change waits before it is written. About 128 MB of a topic's records start a
+            micro-batch sooner.
+        start : position, default "earliest"
+            Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+        errors : {"raise", "reject"}, default "raise"
+            Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
+        columns : list of str, or dict of str to str, optional
+            The columns to write, or a mapping from output name to source name. For a topic they can include
+            "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
+        partitions : list of int, optional
+            The topic partitions to read. Defaults to all, including those added later.
+        key_format : str, default "text"
+            The format of a topic's record keys, such as "int64" or "avro". Used for tombstones and the "key"
+            column.
+        value_format : str, default "auto"
+            The format of a topic's values, such as "text" or "debezium". "auto" reads JSON, Avro and Protobuf.
+        storage_options : dict of str to str, optional
+            Object store settings, such as `aws_access_key_id`. By default they come from the environment.
 
         Returns
         -------
         Export
-            It has `run`, `start`, `status` and `reset`.
+            The job. Call `run` or `start` to run it.
+
+        Raises
+        ------
+        ValueError
+            If an argument is invalid.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     cluster.export("lake", "shop.orders", "s3://lake/orders", format="delta")
+        <Export 'lake': shop.orders to s3://lake/orders>
         """
     def capture(self, name: str, url: str, *, tables: CapturedTables, publication: str | None = None) -> Capture:
         """Define a change data capture (CDC) job that streams PostgreSQL tables to topics exactly once.
@@ -878,23 +937,71 @@ class _Connected:
         ...     cluster.capture("shop", "postgresql://app@db.example/shop", tables=["orders"])
         <Capture 'shop': orders>
         """
-    def sink(self, name: str, topic: TopicName, url: str, **options: Unpack[SinkOptions]) -> Sink:
-        """Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
+    def sink(
+        self,
+        name: str,
+        topic: TopicName,
+        url: str,
+        *,
+        table: str,
+        key: str | Sequence[str] | None = None,
+        columns: Sequence[str] | Mapping[str, str] | None = None,
+        key_format: KeyReading = "auto",
+        value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "auto",
+        errors: Literal["raise", "reject"] = "raise",
+        start: Position = "earliest",
+        batch_rows: int = 250_000,
+    ) -> Sink:
+        """Create a job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
+
+        No request is sent until the job runs.
 
         Parameters
         ----------
         name : str
-            A sink continues where the last one of this name has stopped.
+            The job's name. A sink resumes from the checkpoint of the last run with this name.
         topic : str or Topic
+            The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+            captured table supplies its own columns and key.
         url : str
-            The database, as libpq takes it: "postgresql://bi@dwh/bi".
-        **options
-            `table`, `key`, `columns`, `value_format` and the other keywords of `Sink`.
+            A libpq connection string, such as "postgresql://bi@dwh/bi".
+        table : str
+            The target, as `table` or `schema.table`. The sink never creates or alters it.
+        key : str or list of str, optional
+            The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
+            deletes its row. By default each record of a topic is inserted.
+        columns : list of str, or dict of str to str, optional
+            The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
+            fields are ignored, and other columns get their defaults. By default a field without a column stops
+            the sink.
+        key_format : str, default "auto"
+            The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
+        value_format : {"auto", "json", "schema", "debezium"}, default "auto"
+            The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
+        errors : {"raise", "reject"}, default "raise"
+            Whether an invalid record in a topic stops the sink, or is written to the table
+            `strandline_rejected`.
+        start : position, default "earliest"
+            Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+        batch_rows : int, default 250000
+            The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
 
         Returns
         -------
         Sink
-            It has `run`, `start` and `reset`.
+            The job. Call `run` or `start` to run it.
+
+        Raises
+        ------
+        ValueError
+            If an argument is invalid.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     cluster.sink("bi", "views.revenue", "postgresql://bi@dwh/bi", table="revenue")
+        <Sink 'bi': views.revenue to table revenue>
         """
     def mirror(
         self,

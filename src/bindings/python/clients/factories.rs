@@ -459,25 +459,72 @@ macro_rules! creates_clients {
                 strandline_python_names::view::View.get(slf.py())?.call((slf, name, query), options)
             }
 
-            /// Create an export: the records of a topic, written to Parquet files or a Delta table exactly once.
+            /// Create a job that writes a topic, view or captured table to Parquet or Delta, exactly once.
             ///
-            /// It sends no request yet.
+            /// No request is sent until the job runs.
             ///
             /// Parameters
             /// ----------
             /// name : str
-            ///     An export continues where the last one of this name has stopped.
+            ///     The job's name. An export resumes from the checkpoint of the last run with this name.
             /// topic : str or Topic
+            ///     The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+            ///     captured table supplies its own columns, types and key, and requires `format="delta"`.
             /// target : path-like
-            ///     A folder, or the URL of one in S3, GCS or Azure.
-            /// **options
-            ///     `format`, `schema`, `partition_by`, `every`, `key` and the other keywords of `Export`.
+            ///     A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+            /// format : {"parquet", "delta"}, default "parquet"
+            ///     The output format. Delta requires the `delta` extra.
+            /// schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+            ///     The fields of a topic's values. Required unless they have a schema in a registry: types are never
+            ///     inferred.
+            /// partition_by : str, day, hour or a list of those, optional
+            ///     The columns for Hive-style partition directories, such as `day=2026-03-01`.
+            /// key : str or list of str, optional
+            ///     The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
+            ///     delete event deletes its row. By default each record of a topic is appended, and tombstones are
+            ///     skipped.
+            /// every : float, str or timedelta, default "1m"
+            ///     The longest time that a change waits before it is written. About 128 MB of a topic's records start a
+            ///     micro-batch sooner.
+            /// start : position, default "earliest"
+            ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+            /// errors : {"raise", "reject"}, default "raise"
+            ///     Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
+            /// columns : list of str, or dict of str to str, optional
+            ///     The columns to write, or a mapping from output name to source name. For a topic they can include
+            ///     "key", "timestamp", "partition", "offset" and "headers". Defaults to all fields of the value.
+            /// partitions : list of int, optional
+            ///     The topic partitions to read. Defaults to all, including those added later.
+            /// key_format : str, default "text"
+            ///     The format of a topic's record keys, such as "int64" or "avro". Used for tombstones and the "key"
+            ///     column.
+            /// value_format : str, default "auto"
+            ///     The format of a topic's values, such as "text" or "debezium". "auto" reads JSON, Avro and Protobuf.
+            /// storage_options : dict of str to str, optional
+            ///     Object store settings, such as `aws_access_key_id`. By default they come from the environment.
             ///
             /// Returns
             /// -------
             /// Export
-            ///     It has `run`, `start`, `status` and `reset`.
-            #[pyo3(signature = (name, topic, target, **options))]
+            ///     The job. Call `run` or `start` to run it.
+            ///
+            /// Raises
+            /// ------
+            /// ValueError
+            ///     If an argument is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     cluster.export("lake", "shop.orders", "s3://lake/orders", format="delta")
+            /// <Export 'lake': shop.orders to s3://lake/orders>
+            #[pyo3(
+                signature = (name, topic, target, **options),
+                text_signature = "($self, name, topic, target, *, format='parquet', schema=None, partition_by=None, \
+                                  key=None, every='1m', start='earliest', errors='raise', columns=None, \
+                                  partitions=None, key_format='text', value_format='auto', storage_options=None)"
+            )]
             fn export<'py>(
                 slf: &Bound<'py, Self>,
                 name: &str,
@@ -529,23 +576,61 @@ macro_rules! creates_clients {
                 strandline_python_names::postgres::Capture.get(slf.py())?.call((slf, name, url), options)
             }
 
-            /// Create a sink: the records of a topic, written to a PostgreSQL table exactly once. It sends no request yet.
+            /// Create a job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
+            ///
+            /// No request is sent until the job runs.
             ///
             /// Parameters
             /// ----------
             /// name : str
-            ///     A sink continues where the last one of this name has stopped.
+            ///     The job's name. A sink resumes from the checkpoint of the last run with this name.
             /// topic : str or Topic
+            ///     The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
+            ///     captured table supplies its own columns and key.
             /// url : str
-            ///     The database, as libpq takes it: "postgresql://bi@dwh/bi".
-            /// **options
-            ///     `table`, `key`, `columns`, `value_format` and the other keywords of `Sink`.
+            ///     A libpq connection string, such as "postgresql://bi@dwh/bi".
+            /// table : str
+            ///     The target, as `table` or `schema.table`. The sink never creates or alters it.
+            /// key : str or list of str, optional
+            ///     The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
+            ///     deletes its row. By default each record of a topic is inserted.
+            /// columns : list of str, or dict of str to str, optional
+            ///     The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
+            ///     fields are ignored, and other columns get their defaults. By default a field without a column stops
+            ///     the sink.
+            /// key_format : str, default "auto"
+            ///     The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
+            /// value_format : {"auto", "json", "schema", "debezium"}, default "auto"
+            ///     The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
+            /// errors : {"raise", "reject"}, default "raise"
+            ///     Whether an invalid record in a topic stops the sink, or is written to the table
+            ///     `strandline_rejected`.
+            /// start : position, default "earliest"
+            ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+            /// batch_rows : int, default 250000
+            ///     The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
             ///
             /// Returns
             /// -------
             /// Sink
-            ///     It has `run`, `start` and `reset`.
-            #[pyo3(signature = (name, topic, url, **options))]
+            ///     The job. Call `run` or `start` to run it.
+            ///
+            /// Raises
+            /// ------
+            /// ValueError
+            ///     If an argument is invalid.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     cluster.sink("bi", "views.revenue", "postgresql://bi@dwh/bi", table="revenue")
+            /// <Sink 'bi': views.revenue to table revenue>
+            #[pyo3(
+                signature = (name, topic, url, **options),
+                text_signature = "($self, name, topic, url, *, table, key=None, columns=None, key_format='auto', \
+                                  value_format='auto', errors='raise', start='earliest', batch_rows=250000)"
+            )]
             fn sink<'py>(
                 slf: &Bound<'py, Self>,
                 name: &str,
