@@ -66,6 +66,11 @@ kafka() {
     mvn -q -B -f tests/peers/pom.xml dependency:copy-dependencies -DoutputDirectory="$PWD/.peers/lib"
     touch .peers/lib/.complete
   fi
+  if ! [ .peers/delta-spark/.complete -nt tests/peers/delta-spark.xml ]; then
+    mvn -q -B -f tests/peers/delta-spark.xml dependency:copy-dependencies \
+      -DincludeGroupIds=io.delta,io.unitycatalog -DoutputDirectory="$PWD/.peers/delta-spark"
+    touch .peers/delta-spark/.complete
+  fi
   # The archive of parsed classes halves the time in which a JVM starts.
   [ "$CARGO_TARGET_DIR/peers.jsa" -nt .peers/lib/.complete ] || PYTHONPATH=tests $bin/python -m support.classes
 }

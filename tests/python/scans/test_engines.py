@@ -12,8 +12,9 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from support.brokers import SHORT_JVM, Missing
+from support.brokers import JARS, SHORT_JVM, Missing
 from support.compare import absent
+from support.lakes import Lake
 
 # A field and a double in one record that no sample has.
 ROWS = [
@@ -21,6 +22,13 @@ ROWS = [
     for n in range(6_000)
 ]
 FIELDS = list(ROWS[0])
+DELTA_JARS = JARS.with_name("delta-spark")
+DELTA_CONFIGS = {
+    "spark.driver.extraClassPath": str(DELTA_JARS / "*"),
+    "spark.sql.extensions": "io.delta.sql.DeltaSparkSessionExtension",
+    "spark.sql.catalog.spark_catalog": "org.apache.spark.sql.delta.catalog.DeltaCatalog",
+    "spark.databricks.delta.snapshotPartitions": "1",
+}
 
 
 def fill(cluster: sl.Cluster, topic: str, rows: list[dict[str, Any]]) -> None:
@@ -80,12 +88,16 @@ def spark(needs: Callable[[str], None]) -> Iterator[Any]:
     needs("java")
     if importlib.util.find_spec("pyspark") is None:
         absent(Missing("pyspark is not installed: `make test-peers` installs it"))
+    if not DELTA_JARS.exists():
+        absent(Missing("Spark's Delta connector is not installed: `make test-peers` installs it"))
     from pyspark.sql import SparkSession
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
         patch.setenv("PYSPARK_PYTHON", sys.executable)
-        builder = SparkSession.builder.master("local[2]").config("spark.ui.enabled", "false")
+        # The JVM decodes file names with the locale's encoding.
+        patch.setenv("LC_ALL", "C.UTF-8")
+        builder = SparkSession.builder.master("local[2]").config(map=DELTA_CONFIGS).config("spark.ui.enabled", "false")
         builder = builder.config("spark.driver.extraJavaOptions", " ".join(SHORT_JVM))
         with builder.config("spark.driver.host", "127.0.0.1").getOrCreate() as session:
             yield session
@@ -126,3 +138,19 @@ def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.C
     fill(cluster, cluster.create_topic(topic.name, num_partitions=2).name, ROWS[:30])
     with pytest.raises(Exception, match="recreated"):
         catch_up()
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.peer
+@pytest.mark.parametrize("format", ["parquet", "delta"])
+def test_spark_reads_an_export(spark: Any, cluster: sl.Cluster, tmp_path: Path, format: str) -> None:
+    cities = ["São Paulo", "L\u2019Aquila", "दिल्ली", "a/b=c 100%+", None, ""]
+    lake = Lake(cluster, tmp_path, format)
+    options: dict[str, Any] = {"schema": {"n": pa.int64(), "city": pa.string()}, "partition_by": "city"}
+    # The second run merges into the Delta table.
+    for numbers in (range(2), range(2, 6)):
+        lake.send({"n": n, "city": cities[n]} for n in numbers)
+        lake.run(**options, key="n" if format == "delta" else None, errors="reject")
+    found = {row.n: row.city for row in spark.read.format(format).load(str(tmp_path)).collect()}
+    # Parquet stores the empty string as null, and Delta rejects it.
+    assert found == dict(enumerate(cities[:5])) | ({5: None} if format == "parquet" else {})
