@@ -398,6 +398,30 @@ fn applications_get_what_their_client_promises() {
     println!("{seeds} seeds from {first} on: {seen:?}");
 }
 
+#[test]
+fn invalid_records_break_no_promise_and_fail_alone_on_a_healthy_cluster() {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 4) {
+        println!("seed {seed}");
+        let mut simulation = Simulation::new(seed, Wrong::Nothing, false);
+        simulation.programs.sends_invalid = true;
+        simulation.start_programs();
+        simulation.pass(Duration::from_secs(15));
+        let mut rejected = 0;
+        for sent in simulation.programs.sent.iter().filter(|sent| sent.transaction.is_none()) {
+            if let Some(Err(error)) = sent.delivery.result() {
+                assert!(sent.value.ends_with(programs::INVALID), "{} is valid, but failed: {error}", sent.value);
+                rejected += 1;
+            }
+        }
+        assert!(rejected > 0);
+        simulation.is_calm = false;
+        simulation.disturb();
+        simulation.pass(CHAOS);
+        simulation.heal();
+        simulation.settle();
+    }
+}
+
 /// Checks that some seed from `first` on fails if a rule is broken, and passes otherwise.
 fn some_seed_notices(wrong: Wrong, first: u64) {
     let fails = |seed, wrong| std::panic::catch_unwind(|| run(seed, wrong, false)).is_err();

@@ -33,6 +33,8 @@ pub(super) const MAX_POLL: Duration = Duration::from_secs(20);
 pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a program waits for a commit.
 const COMMIT: Duration = Duration::from_secs(10);
+/// Brokers reject a record whose value ends with this.
+pub(super) const INVALID: &str = "!";
 const READERS: usize = 2;
 const WORKERS: usize = 2;
 
@@ -72,6 +74,8 @@ pub(super) struct Programs {
     workers: Vec<(usize, usize)>,
     /// Whether no more orders are written.
     pub(super) is_closing_time: bool,
+    /// Whether some orders are invalid, so that the brokers reject their batches.
+    pub(super) sends_invalid: bool,
 }
 
 impl Simulation {
@@ -154,9 +158,12 @@ impl Simulation {
         &mut self,
         client: usize,
         (topic, partition): (&'static str, i32),
-        value: String,
+        mut value: String,
         transaction: Option<usize>,
     ) -> bool {
+        if self.programs.sends_invalid && topic == ORDERS && self.cluster.one_of(8) == 0 {
+            value.push_str(INVALID);
+        }
         match self.send(client, topic, partition, &value) {
             Ok(delivery) => {
                 self.programs.sent.push(Sent { value, client, topic, partition, transaction, delivery });

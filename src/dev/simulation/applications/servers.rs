@@ -38,7 +38,7 @@ use strandline_protocol::messages::offset_fetch::{
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use strandline_protocol::messages::produce::{
-    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use strandline_protocol::messages::txn_offset_commit::{
@@ -52,6 +52,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::Simulation;
 use super::network::{Later, content};
+use super::programs::INVALID;
 use crate::cluster::topic_id;
 
 /// Returns a value that is available.
@@ -577,6 +578,13 @@ impl Simulation {
                 };
                 let at = self.cluster.brokers.iter().position(|broker| known(broker.id())).unwrap();
                 let mut result = PartitionProduceResponse { index: data.index, ..Default::default() };
+                if self.programs.sends_invalid && self.leads(node, at) {
+                    result.record_errors = invalid_records(&records);
+                }
+                if !result.record_errors.is_empty() {
+                    results.push(PartitionProduceResponse { error_code: ErrorCode::INVALID_RECORD, ..result });
+                    continue;
+                }
                 match self.append(node, version, (at, records), request.transactional_id.as_ref()) {
                     Ok((offset, replication)) => {
                         result.base_offset = offset;
@@ -656,4 +664,16 @@ impl Simulation {
         }
         Ok((appended.first_offset, replication))
     }
+}
+
+fn invalid_records(records: &Bytes) -> Vec<BatchIndexAndErrorMessage> {
+    let batch = batches(records).next().unwrap().unwrap();
+    let body = batch.body(1 << 20).unwrap();
+    let mut errors = Vec::new();
+    for (batch_index, record) in (0..).zip(body.iter()) {
+        if record.unwrap().value.unwrap().ends_with(INVALID.as_bytes()) {
+            errors.push(BatchIndexAndErrorMessage { batch_index, batch_index_error_message: None });
+        }
+    }
+    errors
 }
