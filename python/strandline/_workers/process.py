@@ -16,7 +16,7 @@ from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, listed
 from strandline._workers.pool import IN_WORK, Rules
-from strandline._workers.reporting import FIRST_WARNING, WARNING_INTERVAL, HandlerWait
+from strandline._workers.reporting import FIRST_WARNING, WARNING_INTERVAL, HandlerWait, describe, location
 from strandline._workers.runner import Runner
 from strandline.types import TopicPartition
 
@@ -313,6 +313,10 @@ class Processor(Runner[Message]):
     async def give_up(self, message: Message, error: Exception, tries: int) -> None:
         """Write the dead-letter record of a message, or raise the error if there is no topic for it."""
         if self.dead_letters is None:
+            if self.pool.is_async:
+                # The exception of a background task goes unnoticed until the task is awaited.
+                text = "process() is stopping because %s failed %d time(s) and no dead_letter topic is set: %s"
+                LOG.error(text, location(message), tries, describe(error))
             raise error
         await self.dead_letters.write(message, self.group_id or "", tries, error)
         self.ledger.finish(message)

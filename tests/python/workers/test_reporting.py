@@ -43,3 +43,12 @@ def test_close_names_the_handler_that_it_waits_for(
 
     assert worker.process(handle, retries=0) == (1, 0)
     closing.join()
+
+
+def test_an_async_consumer_logs_why_it_stops(
+    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
+) -> None:
+    fill(cluster, topic, 1)
+    with pytest.raises(LookupError):
+        work(cluster, topic, "async process", fail, 1, retries=1, backoff=0)
+    assert f"process() is stopping because {topic.name}-0 at offset 0 failed 2 time(s)" in caplog.text

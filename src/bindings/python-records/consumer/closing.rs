@@ -137,7 +137,12 @@ impl Close for Inner {
             let mut close = SlowClose::new("consumer", within);
             // Messages that take longer are not committed.
             let idle = tokio::time::timeout(within.mul_f64(0.8), self.until_idle());
-            let _ = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
+            let waited = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
+            if waited.is_err() {
+                let message =
+                    "close() stopped waiting for handlers and their commit, so messages may be delivered again";
+                log::soon(Level::Warning, message.to_owned());
+            }
             self.stop_reading();
             self.closed.store(true, Ordering::Release);
             let claim = tokio::time::timeout(close.remaining(), self.claim());
