@@ -23,6 +23,9 @@ from support.peers import NOT_PERMITTED, guard
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
+# No test may find the AWS profiles of the developer who runs it.
+os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+
 # The scripts of the wheels run these tests, with the wheel for another system.
 collect_ignore = ["wheels"]
 

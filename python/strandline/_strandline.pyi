@@ -5484,7 +5484,7 @@ class DataDirTopic(_Scannable):
         """The size of the stored records, in bytes."""
     @property
     def notes(self) -> list[str]:
-        """Descriptions of any damaged data that was skipped. Empty if the logs are intact."""
+        """What scans omit: damaged data, records behind an open transaction, and records tiered to another store."""
 
 class _Admins:
     """Docstrings shared by `Admin` and `AsyncAdmin`."""
@@ -7003,6 +7003,8 @@ class NativeScan:
 class NativeObjects:
     """A folder in S3, GCS or Azure. A request that may succeed later raises `ConnectionError`."""
     def __new__(cls, url: str, options: dict[str, str]) -> Self: ...
+    def resolved_options(self) -> dict[str, str]:
+        """Return the options for another library that accesses this store, including the current credentials."""
     def names(self) -> list[str]:
         """Return the names of the objects in the folder and below it, relative to the folder."""
     def put(self, name: str, content: bytes) -> None:

@@ -7,7 +7,7 @@ use pyo3::exceptions::{PyTypeError, PyUserWarning, PyValueError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{
-    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
+    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMapping, PyMemoryView, PyString, PyTuple, PyType,
 };
 use pyo3::{PyClass, PyClassInitializer};
 use strandline_admin::configs::Resource;
@@ -205,6 +205,10 @@ pub fn configs(
 /// such as "7d") becomes a number in the unit with which the name ends, a size such as "2GiB" becomes bytes, and `~` in
 /// a path becomes the home folder. Other numbers and text are unchanged.
 pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    if name.ends_with(".options") && value.cast::<PyMapping>().is_ok() {
+        let options = kinds::mapping(name, value)?;
+        return options_text(&options);
+    }
     let value = &plain(value)?;
     if let Ok(truth) = value.cast::<PyBool>() {
         return Ok(truth.is_true().to_string());
@@ -239,6 +243,17 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     }
     let kind = value.get_type().name()?;
     Err(PyTypeError::new_err(format!("{name} is {kind}: it must be str, int, float, bool, or a list of these")))
+}
+
+/// Returns a dict as the text of a config such as `object.store.options`. Values that are `None` are omitted.
+fn options_text(options: &Bound<'_, PyDict>) -> PyResult<String> {
+    let mut pairs = Vec::new();
+    for (name, value) in options.iter().filter(|(_, value)| !value.is_none()) {
+        let name: String = name.extract()?;
+        let text = value.extract::<String>().or_else(|_| config_value(&name, &value))?;
+        pairs.push((name, text));
+    }
+    Ok(strandline_store::Options::from_iter(pairs).to_text())
 }
 
 /// Converts a timeout in seconds; `None` means no limit.

@@ -31,6 +31,11 @@ impl NativeObjects {
         Ok(NativeObjects { store: Home::new("object store", store) })
     }
 
+    /// Return the options for another library that accesses this store, including the current credentials.
+    fn resolved_options(&self, py: Python<'_>) -> PyResult<BTreeMap<String, String>> {
+        runtime::wait(py, self.store.get()?.resolved_options())?.map_err(exception)
+    }
+
     /// Return the names of the objects in the folder and below it, relative to the folder.
     fn names(&self, py: Python<'_>) -> PyResult<Vec<String>> {
         let store = self.store.get()?;

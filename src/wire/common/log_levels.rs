@@ -39,7 +39,7 @@ pub const PARTS: &[&str] = &[
 ];
 
 /// The modules whose logger is not named after their crate.
-const RENAMED: [(&str, &str); 12] = [
+const RENAMED: [(&str, &str); 13] = [
     ("strandline_admin::doctor", "strandline::client::doctor"),
     ("strandline_admin", "strandline::client::admin"),
     ("strandline_mirror", "strandline::client::mirror"),
@@ -48,6 +48,7 @@ const RENAMED: [(&str, &str); 12] = [
     ("strandline_scan::store::joined", "strandline::tiered::joined"),
     ("strandline_scan::store", "strandline::tiered::scan"),
     ("strandline_scan", "strandline::arrow"),
+    ("strandline_store", "strandline::common::store"),
     ("strandline_connection", "strandline::client::connection"),
     ("strandline_console::http", "strandline::common::http"),
     ("strandline_iceberg_sink::external_catalog", "strandline::broker::tables::outside"),

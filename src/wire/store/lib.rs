@@ -4,17 +4,21 @@
 //! use too: `aws_region`, `aws_endpoint`, `google_service_account`, `azure_storage_account_key`. [`parse`] reads them
 //! from text, [`Store::open`] checks them. Nothing is sent before the first request.
 //!
-//! A cloud's machine can get keys from its metadata service. That is done only if the option `machine_identity` is
-//! true, so that a store without keys is an error at once, and not a request to an address that no config has.
+//! Instance metadata is only used if the option `machine_identity` is true. Missing credentials are therefore an
+//! immediate error, not a request to an address that nobody configured.
 
+mod aws;
 mod cloud;
 mod direct;
 #[cfg(any(test, feature = "test-util"))]
 pub mod faulty;
+mod http;
 mod options;
 mod read;
+mod settings;
 mod upload;
 
+use std::collections::BTreeMap;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +30,8 @@ use parking_lot::RwLock;
 use percent_encoding::percent_decode_str;
 use strandline_common::os;
 
-use cloud::Cloud;
+use cloud::{Client, Cloud};
+pub use http::Failure;
 pub use options::{Options, parse};
 pub use read::read;
 
@@ -70,13 +75,6 @@ enum Backend {
     Cloud(Cloud, Arc<RwLock<Client>>),
 }
 
-/// The client of a cloud, and the options with which it was created.
-#[derive(Debug)]
-struct Client {
-    objects: Arc<dyn ObjectStore>,
-    options: Options,
-}
-
 /// The reason why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -100,16 +98,16 @@ pub enum StoreError {
         /// Names that it has.
         examples: &'static str,
     },
-    /// There are no keys.
-    #[error(
-        "{url} needs keys: set {names} as options or in the environment, or machine_identity=true to get them from the \
-         cloud's machine"
-    )]
+    /// The options are not valid JSON. The parser's error is omitted, because it may quote a secret.
+    #[error("options that start with '{{' must be a JSON object whose values are strings")]
+    Json,
+    /// There are no usable credentials.
+    #[error("{url} needs keys or other credentials: {advice}")]
     NoKeys {
         /// The URL.
         url: String,
-        /// The options that keys consist of.
-        names: &'static str,
+        /// What is missing, and how to provide it.
+        advice: String,
     },
     /// The folder cannot be created.
     #[error("{path}: {source}")]
@@ -146,7 +144,7 @@ impl Store {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
         let cloud = Cloud::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
-        let client = Client { objects: cloud.client(url, options)?, options: options.clone() };
+        let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
         let backend = Backend::Cloud(cloud, Arc::new(RwLock::new(client)));
         Ok(Store { backend, root, url: url.to_owned(), url_in_tables })
@@ -174,10 +172,45 @@ impl Store {
         if let Backend::Cloud(cloud, client) = &self.backend
             && client.read().options != *options
         {
-            let objects = cloud.client(&self.url, options)?;
-            *client.write() = Client { objects, options: options.clone() };
+            let replacement = cloud.client(&self.url, options)?;
+            *client.write() = replacement;
         }
         Ok(())
+    }
+
+    /// Returns an independent client for the same objects, with the credentials in `options`. Other options are ignored.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn with_credentials(&self, options: &Options) -> Result<Store, StoreError> {
+        let Backend::Cloud(cloud, client) = &self.backend else { return Ok(self.clone()) };
+        let options = client.read().options.with_credentials(options, |name| cloud.is_credential(name));
+        Store::open(&self.url, &options)
+    }
+
+    /// Runs a `credential_process` ahead of the first request, whose timeout is too short for an interactive login.
+    ///
+    /// # Errors
+    /// The process failed.
+    pub async fn log_in(&self) -> object_store::Result<()> {
+        let Backend::Cloud(_, client) = &self.backend else { return Ok(()) };
+        let Some(s3) = client.read().s3.clone() else { return Ok(()) };
+        s3.log_in().await
+    }
+
+    /// Returns the options with which another library that is built on `object_store` reaches this store. For S3 they
+    /// contain the current credentials, so they must not be kept.
+    ///
+    /// # Errors
+    /// The credentials cannot be loaded.
+    pub async fn resolved_options(&self) -> object_store::Result<BTreeMap<String, String>> {
+        let Backend::Cloud(_, client) = &self.backend else { return Ok(BTreeMap::new()) };
+        let s3 = client.read().s3.clone();
+        if let Some(s3) = s3 {
+            return s3.resolved_options().await;
+        }
+        let given = client.read().options.given();
+        Ok(given.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())
     }
 
     /// Returns whether the store is a folder, so that the system caches what is read.
@@ -246,6 +279,25 @@ mod tests {
         assert!(store.is_folder());
         let azure = "azure_storage_account_name=a,azure_storage_account_key=a2V5";
         Store::open("az://container", &parse(azure).unwrap().alone()).unwrap();
+    }
+
+    #[test]
+    fn options_survive_a_round_trip_through_text() {
+        for value in ["plain", "a=b", "a,b=c", " padded ", r#"{"type": "account", "id": 1}"#] {
+            let options = Options::from_iter([("name".to_owned(), value.to_owned())]);
+            assert_eq!(parse(&options.to_text()).unwrap(), options, "{value}");
+        }
+    }
+
+    #[tokio::test]
+    async fn other_credentials_never_change_the_endpoint() {
+        let first = parse("access_key_id=old,secret_access_key=s,token=t,endpoint=http://127.0.0.1:1").unwrap();
+        let second = parse("aws_access_key_id=new,aws_secret_access_key=s,aws_endpoint=http://127.0.0.1:2").unwrap();
+        let store = Store::open("s3://bucket", &first.alone()).unwrap().with_credentials(&second).unwrap();
+        let options = store.resolved_options().await.unwrap();
+        assert_eq!(options["aws_access_key_id"], "new");
+        assert_eq!(options["aws_endpoint"], "http://127.0.0.1:1");
+        assert!(!options.contains_key("aws_session_token"));
     }
 
     #[test]

@@ -1,13 +1,20 @@
-//! The options of an object store: `name=value`, separated by commas.
+//! The options of an object store: comma-separated `name=value` pairs, or a JSON object of strings.
 
 use std::collections::BTreeMap;
 
-use object_store::RetryConfig;
+use object_store::{ClientOptions, RetryConfig};
 
 use super::StoreError;
 
 /// The option that lets a store get its keys from the machine that it runs on.
 const MACHINE_IDENTITY: &str = "machine_identity";
+/// The names of the option that selects an AWS profile.
+const PROFILE: [&str; 3] = ["aws_profile", "AWS_PROFILE", "profile"];
+
+/// Returns whether an option selects a source of credentials that `object_store` has no option for.
+fn is_own(name: &str) -> bool {
+    name == MACHINE_IDENTITY || PROFILE.contains(&name)
+}
 
 /// The options of a store: the given ones over those in the environment.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -33,8 +40,12 @@ impl FromIterator<(String, String)> for Options {
 /// Parses options from the value of a config.
 ///
 /// # Errors
-/// [`StoreError::NoValue`].
+/// [`StoreError::NoValue`], [`StoreError::Json`].
 pub fn parse(text: &str) -> Result<Options, StoreError> {
+    if text.trim_start().starts_with('{') {
+        let given = serde_json::from_str(text).map_err(|_| StoreError::Json)?;
+        return Ok(Options { given, ..Options::default() });
+    }
     let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).zip(1..).map(|(pair, number)| {
         let (name, value) = pair.split_once('=').ok_or(StoreError::NoValue(number))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
@@ -43,6 +54,16 @@ pub fn parse(text: &str) -> Result<Options, StoreError> {
 }
 
 impl Options {
+    /// Returns the text that [`parse`] reads. It is only JSON if `name=value` pairs cannot express the options.
+    pub fn to_text(&self) -> String {
+        let pairs: Vec<_> = self.given.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let text = pairs.join(",");
+        if parse(&text).is_ok_and(|parsed| parsed.given == self.given) {
+            return text;
+        }
+        serde_json::Value::from_iter(self.given.clone()).to_string()
+    }
+
     /// Returns the given options with their names.
     pub fn into_pairs(self) -> Vec<(String, String)> {
         self.given.into_iter().collect()
@@ -54,7 +75,7 @@ impl Options {
         Options { without_environment: true, ..self }
     }
 
-    /// Returns the same options for a caller that repeats failed requests itself.
+    /// Returns the same options for a caller that applies its own timeouts and retries.
     #[must_use]
     pub fn without_retries(self) -> Options {
         Options { without_retries: true, ..self }
@@ -68,21 +89,60 @@ impl Options {
 
     /// Returns the given options of a store.
     pub(super) fn given(&self) -> Vec<(String, String)> {
-        let given = self.given.iter().filter(|(name, _)| *name != MACHINE_IDENTITY);
+        let given = self.given.iter().filter(|(name, _)| !is_own(name));
         given.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     /// Returns the options in the environment whose name begins with `prefix`. Variables that a store does not know are for
     /// other programs, so they are left out.
     pub(super) fn in_environment(&self, prefix: &str) -> Vec<(String, String)> {
-        let names = ENVIRONMENT.iter().filter(|name| name.starts_with(prefix) && !self.without_environment);
-        names.filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+        let names = ENVIRONMENT.iter().filter(|name| name.starts_with(prefix));
+        names.filter_map(|name| Some(((*name).to_owned(), self.variable(name)?))).collect()
     }
 
-    /// Checks that a store has keys, or may get them from its machine.
-    pub(super) fn check_keys(&self, has_keys: bool, url: &str, names: &'static str) -> Result<(), StoreError> {
-        let may_ask = self.given.get(MACHINE_IDENTITY).is_some_and(|value| value == "true");
-        if has_keys || may_ask { Ok(()) } else { Err(StoreError::NoKeys { url: url.to_owned(), names }) }
+    /// Returns whether environment variables and AWS's shared files apply.
+    pub(super) fn uses_environment(&self) -> bool {
+        !self.without_environment
+    }
+
+    /// Returns an environment variable, unless it is empty.
+    pub(super) fn variable(&self, name: &str) -> Option<String> {
+        std::env::var(name).ok().filter(|value| self.uses_environment() && !value.is_empty())
+    }
+
+    /// Returns the AWS profile that the explicit options select.
+    pub(super) fn profile(&self) -> Option<String> {
+        PROFILE.iter().find_map(|name| self.given.get(*name)).cloned()
+    }
+
+    pub(super) fn allows_machine_identity(&self) -> bool {
+        self.given.get(MACHINE_IDENTITY).is_some_and(|value| value == "true")
+    }
+
+    /// Returns the defaults of the HTTP client.
+    pub(super) fn client_options(&self) -> ClientOptions {
+        let defaults = ClientOptions::new();
+        if self.without_retries { defaults.with_timeout_disabled() } else { defaults }
+    }
+
+    /// Returns these options with the credentials of `other`.
+    pub(super) fn with_credentials(&self, other: &Options, is_credential: impl Fn(&str) -> bool) -> Options {
+        let is_replaced = |name: &str| is_own(name) || is_credential(name);
+        let mut options = self.clone();
+        options.given.retain(|name, _| !is_replaced(name));
+        options.given.extend(other.given.clone().into_iter().filter(|(name, _)| is_replaced(name)));
+        options
+    }
+
+    /// Checks that a store has credentials, or may use instance metadata.
+    pub(super) fn check_keys(&self, has_keys: bool, url: &str, names: &str) -> Result<(), StoreError> {
+        if has_keys || self.allows_machine_identity() {
+            return Ok(());
+        }
+        let advice = format!(
+            "set {names} as options or environment variables, or set machine_identity=true to use instance metadata"
+        );
+        Err(StoreError::NoKeys { url: url.to_owned(), advice })
     }
 }
 

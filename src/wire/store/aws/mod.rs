@@ -1,0 +1,135 @@
+//! The S3 client and its credentials.
+
+mod process;
+mod profile;
+mod refresh;
+mod source;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use object_store::ClientConfigKey;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
+use strandline_common::clock::SystemClock;
+
+use crate::http::Connector;
+use crate::settings::{S3, Settings};
+use crate::{Options, StoreError};
+use profile::SharedFiles;
+pub(crate) use refresh::Refreshing;
+use refresh::{Loaded, Reload};
+use source::Source;
+
+/// An S3 client, with the settings that it was built from.
+pub(crate) struct S3Client {
+    pub(crate) objects: Arc<AmazonS3>,
+    settings: Settings<Key>,
+    source: Source,
+}
+
+impl S3Client {
+    /// Creates a client. Sends no request, and starts no process.
+    pub(crate) fn new(url: &str, options: &Options) -> Result<S3Client, StoreError> {
+        let no_keys = |advice| StoreError::NoKeys { url: url.to_owned(), advice };
+        let mut settings = S3.settings(url, options)?;
+        let files = if options.uses_environment() { SharedFiles::from_environment() } else { SharedFiles::default() };
+        let requested = options.profile().or_else(|| options.variable("AWS_PROFILE"));
+        let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
+        let name = requested.as_deref().unwrap_or("default");
+        let source = match source::from_settings(&settings, options.allows_machine_identity()) {
+            Some(source) => source,
+            None => {
+                let profile = files.read(name).map_err(no_keys)?;
+                source::from_profile(&mut settings, requested.as_deref(), profile.as_ref()).map_err(no_keys)?
+            }
+        };
+        let provider = match source.clone() {
+            Source::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
+            Source::Profile => Some(profile_provider(files, name.to_owned())),
+            Source::Process(command) => {
+                Some(Refreshing::new(Reload::WhenRejected, SystemClock::shared(), move || process::run(&command)))
+            }
+            // `object_store` implements these.
+            Source::Anonymous | Source::WebIdentity | Source::Container | Source::InstanceMetadata => None,
+        };
+        if let Some(endpoint) = settings.get(Key::S3Endpoint).map(str::to_owned) {
+            settings.set(Key::Endpoint, &endpoint);
+        }
+        if settings.get(Key::Endpoint).is_some_and(|endpoint| endpoint.starts_with("http://")) {
+            settings.set(Key::Client(ClientConfigKey::AllowHttp), "true");
+        }
+        let region = settings.get(Key::DefaultRegion).unwrap_or("us-east-1").to_owned();
+        settings.set_default(Key::Region, Some(&region));
+
+        let mut builder = AmazonS3Builder::new()
+            .with_url(url)
+            .with_retry(options.retries())
+            .with_client_options(options.client_options())
+            .with_http_connector(Connector::new(options, provider.clone()));
+        for (key, value) in settings.iter() {
+            builder = builder.with_config(key, value);
+        }
+        if let Some(provider) = provider {
+            builder = builder.with_credentials(Arc::new(provider));
+        }
+        let objects = builder.build().map_err(|source| StoreError::Refused { url: url.to_owned(), source })?;
+        Ok(S3Client { objects: Arc::new(objects), settings, source })
+    }
+
+    /// Runs the `credential_process`, if there is one and its credentials are not cached.
+    pub(crate) async fn log_in(&self) -> object_store::Result<()> {
+        if let Source::Process(_) = self.source {
+            self.objects.credentials().get_credential().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the settings, including the current access key unless it comes from instance metadata.
+    pub(crate) async fn resolved_options(&self) -> object_store::Result<BTreeMap<String, String>> {
+        let mut settings = self.settings.clone();
+        if !matches!(self.source, Source::Anonymous | Source::InstanceMetadata) {
+            let credential = self.objects.credentials().get_credential().await?;
+            settings.set(Key::AccessKeyId, &credential.key_id);
+            settings.set(Key::SecretAccessKey, &credential.secret_key);
+            settings.set(Key::Token, credential.token.as_deref().unwrap_or_default());
+        }
+        Ok(settings.iter().map(|(key, value)| (key.as_ref().to_owned(), value.to_owned())).collect())
+    }
+}
+
+impl fmt::Debug for S3Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("S3Client").finish_non_exhaustive()
+    }
+}
+
+/// Returns a provider for the access key in the options or the environment. The environment is only read again after a
+/// rejection, because a program may change it to open another store.
+fn access_key_provider(url: &str, options: &Options) -> Result<Refreshing, String> {
+    let (url, options) = (url.to_owned(), options.clone());
+    let load = move || {
+        let settings = S3.settings(&url, &options).map_err(|error| error.to_string())?;
+        let required = |key: Key| settings.get(key).ok_or_else(|| format!("{} is not set", key.as_ref()));
+        let credential = AwsCredential {
+            key_id: required(Key::AccessKeyId)?.to_owned(),
+            secret_key: required(Key::SecretAccessKey)?.to_owned(),
+            token: settings.get(Key::Token).map(str::to_owned),
+        };
+        Ok(Loaded { credential, expires_at: None })
+    };
+    let provider = Refreshing::new(Reload::WhenRejected, SystemClock::shared(), load);
+    provider.refresh()?;
+    Ok(provider)
+}
+
+/// Returns a provider for the access key in a profile. The files do not say when a key expires, so each request reads
+/// them again.
+fn profile_provider(files: SharedFiles, name: String) -> Refreshing {
+    let load = move || {
+        let credential = files.read(&name)?.and_then(|profile| profile.access_key());
+        let credential = credential.ok_or_else(|| format!("AWS profile {name:?} has no access key"))?;
+        Ok(Loaded { credential, expires_at: None })
+    };
+    Refreshing::new(Reload::ForEachRequest, SystemClock::shared(), load)
+}

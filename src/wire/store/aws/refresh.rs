@@ -1,0 +1,194 @@
+//! Caches S3 credentials, and reloads them before they expire or after the store has rejected them.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
+use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::datetime;
+use strandline_common::ids::Timestamp;
+
+/// How long before their expiry credentials are reloaded. Short-lived ones are reloaded halfway through.
+const MARGIN_MS: i64 = 5 * 60_000;
+/// The minimum time between a load and the next one that a failure triggers.
+const BACKOFF_MS: i64 = 1_000;
+
+/// Credentials as their source returns them.
+pub(super) struct Loaded {
+    pub(super) credential: AwsCredential,
+    pub(super) expires_at: Option<Timestamp>,
+}
+
+/// When credentials without an expiry time are reloaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reload {
+    ForEachRequest,
+    WhenRejected,
+}
+
+/// A credential provider for `object_store`. Clones share the cache.
+#[derive(Clone)]
+pub(crate) struct Refreshing {
+    /// Locked during a load, which may block.
+    load: Arc<Mutex<dyn FnMut() -> Result<Loaded, String> + Send>>,
+    cache: Arc<Mutex<Cache>>,
+    reload: Reload,
+    clock: SharedClock,
+}
+
+#[derive(Default)]
+struct Cache {
+    credential: Option<Arc<AwsCredential>>,
+    expires_at: Option<Timestamp>,
+    /// Why the last load failed.
+    error: Option<String>,
+    loaded_at: Timestamp,
+    reload_at: Timestamp,
+}
+
+impl Cache {
+    fn current(&self, now: Timestamp) -> Result<Arc<AwsCredential>, String> {
+        let expires_at = self.expires_at.unwrap_or(Timestamp::MAX);
+        match (&self.credential, &self.error) {
+            (Some(credential), _) if now < expires_at => Ok(credential.clone()),
+            (_, Some(error)) => Err(error.clone()),
+            _ => Err(format!("the credentials expired at {}: log in again", datetime::show(expires_at))),
+        }
+    }
+
+    fn update(&mut self, loaded: Result<Loaded, String>, reload: Reload, now: Timestamp) {
+        self.loaded_at = now;
+        self.reload_at = match &loaded {
+            Ok(Loaded { expires_at: Some(expiry), .. }) if *expiry > now => expiry - MARGIN_MS.min((expiry - now) / 2),
+            Ok(Loaded { expires_at: None, .. }) if reload == Reload::ForEachRequest => Timestamp::MIN,
+            Ok(Loaded { expires_at: None, .. }) => Timestamp::MAX,
+            _ => now + BACKOFF_MS,
+        };
+        match loaded {
+            Ok(Loaded { credential, expires_at }) => {
+                self.credential = Some(Arc::new(credential));
+                self.expires_at = expires_at;
+                self.error = None;
+            }
+            Err(error) => self.error = Some(error),
+        }
+    }
+}
+
+impl Refreshing {
+    pub(super) fn new(
+        reload: Reload,
+        clock: SharedClock,
+        load: impl FnMut() -> Result<Loaded, String> + Send + 'static,
+    ) -> Refreshing {
+        Refreshing { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
+    }
+
+    /// Records that the store has rejected a request, possibly because of its credentials.
+    pub(crate) fn rejected(&self) {
+        let mut cache = self.cache.lock();
+        cache.reload_at = cache.reload_at.min(cache.loaded_at + BACKOFF_MS);
+    }
+
+    fn is_due(&self) -> bool {
+        self.cache.lock().reload_at <= self.clock.now()
+    }
+
+    fn current(&self) -> Result<Arc<AwsCredential>, String> {
+        self.cache.lock().current(self.clock.now())
+    }
+
+    /// Reloads the credentials if that is due, and returns them. Blocks.
+    pub(super) fn refresh(&self) -> Result<Arc<AwsCredential>, String> {
+        let mut load = self.load.lock();
+        if self.is_due() {
+            let loaded = (*load)();
+            let mut cache = self.cache.lock();
+            if let (Err(error), Some(_), None) = (&loaded, &cache.credential, &cache.error) {
+                tracing::warn!(
+                    error,
+                    "could not refresh AWS credentials: using the previous ones while they are valid"
+                );
+            }
+            cache.update(loaded, self.reload, self.clock.now());
+        }
+        self.current()
+    }
+}
+
+impl fmt::Debug for Refreshing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Refreshing").finish_non_exhaustive()
+    }
+}
+
+impl CredentialProvider for Refreshing {
+    type Credential = AwsCredential;
+
+    fn get_credential<'a, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            let is_due = self.is_due();
+            let mut current = self.current();
+            // While the cached credentials are valid, only one request waits for a slow load.
+            if is_due && (current.is_err() || !self.load.is_locked()) {
+                let provider = self.clone();
+                current = tokio::task::spawn_blocking(move || provider.refresh()).await?;
+            }
+            current
+                .map_err(|reason| object_store::Error::Unauthenticated { path: "S3".to_owned(), source: reason.into() })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use strandline_common::clock::ManualClock;
+
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    /// Returns a provider whose loads return the keys "0", "1", ... with these expiry times, and then fail.
+    fn provider(expiries: Vec<Option<Timestamp>>) -> (Refreshing, Arc<ManualClock>) {
+        let clock = ManualClock::new(0);
+        let mut loads = expiries.into_iter().enumerate();
+        let load = move || {
+            let (number, expires_at) = loads.next().ok_or("logged out")?;
+            let credential = AwsCredential { key_id: number.to_string(), secret_key: String::new(), token: None };
+            Ok(Loaded { credential, expires_at })
+        };
+        (Refreshing::new(Reload::WhenRejected, clock.clone(), load), clock)
+    }
+
+    #[test]
+    fn credentials_are_reloaded_before_expiry_and_outlast_a_failed_reload() {
+        let (provider, clock) = provider(vec![Some(HOUR_MS), Some(2 * HOUR_MS)]);
+        for (minutes, expected) in [(0, "0"), (54, "0"), (1, "1"), (64, "1")] {
+            clock.advance(Duration::from_secs(60 * minutes));
+            assert_eq!(provider.refresh().unwrap().key_id, expected);
+        }
+        clock.advance(Duration::from_secs(60));
+        assert_eq!(provider.refresh().unwrap_err(), "logged out");
+    }
+
+    #[test]
+    fn rejections_trigger_at_most_one_reload_per_second() {
+        let (provider, clock) = provider(vec![None; 3]);
+        provider.refresh().unwrap();
+        clock.advance(Duration::from_secs(86_400));
+        assert_eq!(provider.refresh().unwrap().key_id, "0");
+        for _ in 0..3 {
+            provider.rejected();
+            assert_eq!(provider.refresh().unwrap().key_id, "1");
+        }
+    }
+}

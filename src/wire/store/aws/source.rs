@@ -1,0 +1,177 @@
+//! Chooses the source of S3 credentials. This is a pure function of the settings and the profile.
+//!
+//! `object_store` falls back to instance metadata whenever its settings are incomplete, so a source only counts here if
+//! it has every setting that `object_store` requires for it.
+
+use object_store::aws::AmazonS3ConfigKey as Key;
+
+use super::profile::Profile;
+use crate::settings::Settings;
+
+/// Where credentials come from, in order of precedence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Source {
+    /// Requests are not signed.
+    Anonymous,
+    /// An access key in the options or the environment.
+    AccessKey,
+    WebIdentity,
+    Container,
+    InstanceMetadata,
+    /// An access key in the shared files.
+    Profile,
+    /// The command line of a `credential_process`.
+    Process(String),
+}
+
+/// Returns the source that the options and the environment select; `None` if it is up to the profile.
+pub(super) fn from_settings(settings: &Settings<Key>, machine_identity: bool) -> Option<Source> {
+    let has_pod_identity = settings.has_all(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile]);
+    if settings.is_true(Key::SkipSignature) {
+        Some(Source::Anonymous)
+    } else if settings.has(Key::AccessKeyId) || settings.has(Key::SecretAccessKey) {
+        Some(Source::AccessKey)
+    } else if settings.has_all(&[Key::WebIdentityTokenFile, Key::RoleArn]) {
+        Some(Source::WebIdentity)
+    } else if settings.has(Key::ContainerCredentialsRelativeUri) || has_pod_identity {
+        Some(Source::Container)
+    } else {
+        machine_identity.then_some(Source::InstanceMetadata)
+    }
+}
+
+/// Returns the source in a profile, and adds the profile's settings. `name` is `None` if no profile was requested.
+///
+/// # Errors
+/// Why there are no credentials, and how to provide them.
+pub(super) fn from_profile(
+    settings: &mut Settings<Key>,
+    name: Option<&str>,
+    profile: Option<&Profile>,
+) -> Result<Source, String> {
+    let Some(profile) = profile else {
+        return Err(match name {
+            Some(name) => format!(
+                "AWS profile {name:?} was not found in the shared credentials and config files: correct AWS_PROFILE \
+                 or aws_profile"
+            ),
+            None => missing(settings),
+        });
+    };
+    if !settings.has(Key::DefaultRegion) {
+        settings.set_default(Key::Region, profile.get("region"));
+    }
+    settings.set_default(Key::Endpoint, profile.endpoint());
+    if let (Some(role), Some(token_file)) = (profile.get("role_arn"), profile.get("web_identity_token_file")) {
+        settings.set(Key::RoleArn, role);
+        settings.set(Key::WebIdentityTokenFile, token_file);
+        settings.set_default(Key::RoleSessionName, profile.get("role_session_name"));
+        return Ok(Source::WebIdentity);
+    }
+    let unsupported = |feature: &str| {
+        let name = name.unwrap_or("default");
+        format!(
+            "AWS profile {name:?} uses {feature}, which requires the AWS CLI: select a second profile that contains \
+             `credential_process = aws configure export-credentials --profile {name} --format process`"
+        )
+    };
+    // Any other credentials in such a profile belong to a different identity than the role.
+    if profile.get("role_arn").is_some() {
+        return Err(unsupported("role_arn"));
+    }
+    if let Some(command) = profile.process() {
+        return Ok(Source::Process(command.to_owned()));
+    }
+    if profile.access_key().is_some() {
+        return Ok(Source::Profile);
+    }
+    if profile.get("sso_session").or(profile.get("sso_start_url")).is_some() {
+        return Err(unsupported("SSO"));
+    }
+    Err(match name {
+        Some(name) => {
+            format!("add aws_access_key_id and aws_secret_access_key, or credential_process, to AWS profile {name:?}")
+        }
+        None => missing(settings),
+    })
+}
+
+fn missing(settings: &Settings<Key>) -> String {
+    let incomplete = if settings.has(Key::WebIdentityTokenFile) {
+        "AWS_WEB_IDENTITY_TOKEN_FILE also requires AWS_ROLE_ARN. Alternatively, "
+    } else if settings.has(Key::ContainerCredentialsFullUri) {
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI also requires AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE. Alternatively, "
+    } else {
+        ""
+    };
+    format!(
+        "{incomplete}set aws_access_key_id and aws_secret_access_key as options or environment variables, select a \
+         profile with AWS_PROFILE, or set machine_identity=true to use instance metadata"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "aws_access_key_id=id\naws_secret_access_key=secret\n";
+
+    #[test]
+    fn complete_sources_keep_their_precedence_over_instance_metadata() {
+        let web = "web_identity_token_file=f,role_arn=r,container_credentials_relative_uri=u";
+        for (options, expected) in [
+            ("skip_signature=True,access_key_id=a", Source::Anonymous),
+            (&format!("access_key_id=a,secret_access_key=s,{web}"), Source::AccessKey),
+            (web, Source::WebIdentity),
+            ("container_credentials_relative_uri=u", Source::Container),
+            ("container_credentials_full_uri=u,container_authorization_token_file=f", Source::Container),
+        ] {
+            assert_eq!(from_settings(&Settings::parse(options), true), Some(expected), "{options}");
+        }
+    }
+
+    #[test]
+    fn incomplete_sources_never_select_instance_metadata_implicitly() {
+        for (options, advice) in [
+            ("", "machine_identity=true"),
+            ("skip_signature=0", "machine_identity=true"),
+            ("access_key_id=,secret_access_key=", "machine_identity=true"),
+            ("web_identity_token_file=f", "requires AWS_ROLE_ARN"),
+            ("container_credentials_full_uri=u", "requires AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+        ] {
+            let mut settings = Settings::parse(options);
+            assert_eq!(from_settings(&settings, false), None, "{options}");
+            assert_eq!(from_settings(&settings, true), Some(Source::InstanceMetadata), "{options}");
+            assert!(from_profile(&mut settings, None, None).unwrap_err().contains(advice), "{options}");
+        }
+    }
+
+    fn choose(credentials: &str, config: &str) -> Result<Source, String> {
+        let profile = Profile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"));
+        from_profile(&mut Settings::parse(""), Some("work"), profile.as_ref())
+    }
+
+    #[test]
+    fn sources_within_a_profile_have_the_precedence_of_the_aws_cli() {
+        assert_eq!(choose(KEY, "role_arn=r\nweb_identity_token_file=f"), Ok(Source::WebIdentity));
+        assert_eq!(choose(KEY, "credential_process=run"), Ok(Source::Profile));
+        assert_eq!(choose("", &format!("{KEY}credential_process=run")), Ok(Source::Process("run".to_owned())));
+        assert_eq!(choose("", KEY), Ok(Source::Profile));
+    }
+
+    #[test]
+    fn roles_and_sso_point_to_credential_process() {
+        for chosen in [choose(KEY, "role_arn=r\nsource_profile=work"), choose("", "sso_session=company")] {
+            assert!(chosen.unwrap_err().contains("export-credentials --profile work"));
+        }
+    }
+
+    #[test]
+    fn a_profile_supplies_only_the_settings_that_are_missing() {
+        let profile = Profile::parse("default", "", &format!("[default]\n{KEY}region=far\nendpoint_url=url"));
+        let mut settings = Settings::parse("region=near");
+        from_profile(&mut settings, None, profile.as_ref()).unwrap();
+        assert_eq!(settings.get(Key::Region), Some("near"));
+        assert_eq!(settings.get(Key::Endpoint), Some("url"));
+    }
+}

@@ -1,0 +1,91 @@
+//! Observes the HTTP status of responses, which the errors of `object_store` only expose as text.
+
+use std::error::Error;
+
+use futures_util::future::BoxFuture;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+};
+
+use crate::Options;
+use crate::aws::Refreshing;
+
+/// Why a request failed, for a store that was opened [without retries](Options::without_retries).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// The store is overloaded or temporarily broken, as with status 503.
+    Unavailable,
+    /// There was no complete response.
+    Unreachable,
+    /// Anything else, such as invalid credentials or a missing bucket.
+    Rejected,
+}
+
+impl Failure {
+    /// Classifies an error.
+    pub fn of(error: &object_store::Error) -> Failure {
+        let causes = || std::iter::successors(error.source(), |&cause| cause.source());
+        if causes().any(|cause| cause.is::<Unavailable>()) {
+            Failure::Unavailable
+        } else if causes().any(|cause| cause.is::<HttpError>()) {
+            Failure::Unreachable
+        } else {
+            Failure::Rejected
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("status {0}")]
+struct Unavailable(String);
+
+/// Creates the HTTP clients of a store.
+#[derive(Debug, Clone)]
+pub(crate) struct Connector {
+    caller_retries: bool,
+    credentials: Option<Refreshing>,
+}
+
+impl Connector {
+    pub(crate) fn new(options: &Options, credentials: Option<Refreshing>) -> Connector {
+        Connector { caller_retries: options.retries().max_retries == 0, credentials }
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = ReqwestConnector::default().connect(options)?;
+        Ok(HttpClient::new(Service { client, connector: self.clone() }))
+    }
+}
+
+#[derive(Debug)]
+struct Service {
+    client: HttpClient,
+    connector: Connector,
+}
+
+impl HttpService for Service {
+    fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            let response = self.client.execute(request).await?;
+            let status = response.status();
+            match status.as_u16() {
+                // S3 reports an expired session token with status 400.
+                400 | 401 | 403 => self.connector.credentials.iter().for_each(Refreshing::rejected),
+                408 | 429 | 500 | 502..=504 if self.connector.caller_retries => {
+                    let body = response.into_body().bytes().await?;
+                    let cause = Unavailable(format!("{status}: {}", String::from_utf8_lossy(&body)));
+                    return Err(HttpError::new(HttpErrorKind::Unknown, cause));
+                }
+                _ => {}
+            }
+            Ok(response)
+        })
+    }
+}
