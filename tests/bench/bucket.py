@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+import confluent_kafka as ck
 import pyarrow as pa
 
 import strandline as sl
@@ -131,6 +132,29 @@ def small_writes(site: Site) -> Figures:
     return figures
 
 
+def default_producer(site: Site, seconds: int = 60) -> Figures:
+    """Measure confluent-kafka with default settings, for long enough to use up the saved rounds."""
+    latencies: list[float] = []
+
+    def note_latency(error: ck.KafkaError | None, message: ck.Message) -> None:
+        latency = message.latency()
+        assert error is None, error
+        assert latency is not None
+        latencies.append(latency)
+
+    with site.start("confluent") as cluster:
+        cluster.create_topic("clicks", num_partitions=12)
+        producer = ck.Producer({"bootstrap.servers": cluster.bootstrap_servers})
+        began = time.monotonic()
+        for number in range(1000 * seconds):
+            time.sleep(max(0, began + number / 1000 - time.monotonic()))
+            producer.produce("clicks", b"x" * 100, key=str(number), on_delivery=note_latency)
+            producer.poll(0)
+        assert producer.flush(120) == 0
+    p99 = statistics.quantiles(latencies, n=100)[-1]
+    return {"p99 of confluent-kafka defaults, 1,000 records/s into 12 partitions, ms": 1000 * p99}
+
+
 def random_rows(megabytes: int) -> pa.Table:
     return pa.table({"value": [os.urandom(1000) for _ in range(megabytes * 1000)]})
 
@@ -175,7 +199,7 @@ def main(megabytes: int, gigabytes: int, only_large: bool, write: bool) -> None:
     with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
         s3.await_conditional_writes()
         site = Site(s3, proxy)
-        figures = {} if only_large else small_writes(site)
+        figures = {} if only_large else small_writes(site) | default_producer(site)
         figures |= large_writes(site, megabytes)
         print(figures, file=sys.stderr)
         figures |= start_after_kill(site, 10)

@@ -8,8 +8,8 @@
 //! Produce requests that are in the socket together are gathered, up to [`GATHERED`] bytes: their batches share a write
 //! to the log, and their responses a write to the socket. The connection never waits for more of them.
 //!
-//! At most [`PIPELINED`] requests of a connection are in progress. No further request is read while those and their
-//! responses hold [`HELD`] bytes. It stays in the socket, so a client that sends faster than it reads is slowed down. A
+//! The connection's [`Pipeline`] limits the requests in progress. While it is full, the next request
+//! stays in the socket, so a client that sends faster than it reads is slowed down. A
 //! client that does not read at all is disconnected after `connections.max.idle.ms`, or when the broker stops. An
 //! invalid frame ends the connection with a logged reason, because nothing after it can be trusted.
 
@@ -20,7 +20,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -28,23 +28,17 @@ use strandline_broker::{Broker, Connection, Gathering, Identity, Listener, Reply
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
-use strandline_protocol::{ApiKey, Str};
+use strandline_protocol::Str;
 use strandline_security::listener::{ListenerSecurity, TlsServer};
 use strandline_security::problem;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
-use super::alarm::Alarm;
 use super::frame::{FrameError, FrameReader};
 use super::gate::Admission;
+use super::pipeline::{Overlap, Pipeline, Slot, Work};
+use super::round_pipeline::RoundPipeline;
 
-/// How many requests of one connection may be in progress.
-const PIPELINED: usize = 64;
-/// How many bytes the requests of one connection and the waiting responses may hold before the next request is read.
-/// One request is always read.
-const HELD: usize = 1 << 20;
-/// The same for produce requests that wait for a data dir in an object store. Each waits for a tenth of a second or more.
-const HELD_FOR_BUCKET: usize = 32 << 20;
 /// After how many bytes of produce requests no more are gathered.
 const GATHERED: usize = 256 << 10;
 /// The largest response that is copied, to be written together with the one before it.
@@ -54,94 +48,6 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
-
-/// The kind of a request, which decides what may begin while it is in progress. No response may show an older state than
-/// the one before it, so a request that reads overlaps only with those that keep their order themselves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Overlap {
-    /// Brokers and controllers share a connection for independent requests.
-    BetweenNodes,
-    /// Records are appended in the order of the requests, and only the replication is awaited.
-    Produce,
-    /// Fetches read in the order of the requests, and the next one of a session ends the wait of the one before it.
-    Fetch,
-    /// The next request of its session ends its wait.
-    ShareFetch,
-    ShareAcknowledge,
-    /// Nothing begins while it is in progress.
-    None,
-}
-
-impl Overlap {
-    fn of(listener: Listener, frame: &[u8]) -> Overlap {
-        let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
-        match key {
-            _ if listener == Listener::Controller => Overlap::BetweenNodes,
-            Some(ApiKey::Produce) => Overlap::Produce,
-            Some(ApiKey::Fetch) => Overlap::Fetch,
-            Some(ApiKey::ShareFetch) => Overlap::ShareFetch,
-            Some(ApiKey::ShareAcknowledge) => Overlap::ShareAcknowledge,
-            _ => Overlap::None,
-        }
-    }
-
-    /// Returns whether `next` may begin while a request of this kind is in progress.
-    fn allows(self, next: Overlap) -> bool {
-        match self {
-            Overlap::BetweenNodes | Overlap::Produce | Overlap::Fetch => next == self,
-            Overlap::ShareFetch => matches!(next, Overlap::ShareFetch | Overlap::ShareAcknowledge),
-            Overlap::ShareAcknowledge | Overlap::None => false,
-        }
-    }
-}
-
-/// A request that is in progress or waits for earlier ones, or its response that waits for its turn.
-enum Slot {
-    Working(Work),
-    Done(Reply),
-}
-
-struct Work {
-    reply: ReplyFuture,
-    bytes: usize,
-    overlap: Overlap,
-    has_begun: bool,
-    /// `None` if it is polled at each event of the connection.
-    alarm: Option<Alarm>,
-}
-
-impl Work {
-    fn new(reply: ReplyFuture, bytes: usize, overlap: Overlap, is_first: bool) -> Work {
-        // Only produce requests wait in large numbers, and a lock keeps their order.
-        let alarm = (overlap == Overlap::Produce && !is_first).then(Alarm::default);
-        Work { reply, bytes, overlap, has_begun: false, alarm }
-    }
-
-    /// Polls a request of a burst for the first time. It needs no waker, because all are polled when the burst is complete.
-    fn offer(&mut self) -> Poll<Reply> {
-        self.has_begun = true;
-        self.reply.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-    }
-
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
-        self.has_begun = true;
-        match &mut self.alarm {
-            Some(alarm) => alarm.poll(&mut self.reply, context),
-            None => self.reply.as_mut().poll(context),
-        }
-    }
-}
-
-impl Slot {
-    /// Returns about how many bytes it keeps in memory.
-    fn holds(&self) -> usize {
-        match self {
-            Slot::Working(work) => work.bytes,
-            Slot::Done(Reply::Send(frame) | Reply::Last(frame, _) | Reply::Mute(Some(frame), _)) => frame.len(),
-            Slot::Done(Reply::Nothing | Reply::Mute(None, _) | Reply::Close(_) | Reply::NotController) => 0,
-        }
-    }
-}
 
 /// What a connection needs from its listener.
 pub(super) struct Session {
@@ -187,7 +93,10 @@ pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketA
         },
     };
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
-    let ended = converse(&mut session, &connection, &mut stream).await;
+    let ended = match session.broker.node().bucket.is_some() {
+        true => Box::pin(converse::<RoundPipeline>(&mut session, &connection, &mut stream)).await,
+        false => converse::<VecDeque<Slot>>(&mut session, &connection, &mut stream).await,
+    };
     session.broker.disconnected(&connection);
     match ended {
         Ok(()) => debug!(%peer, "connection closed"),
@@ -229,10 +138,14 @@ async fn shake_hands(
     None
 }
 
-async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &mut BoxStream) -> Result<(), Ended> {
+async fn converse<P: Pipeline>(
+    session: &mut Session,
+    connection: &Arc<Connection>,
+    stream: &mut BoxStream,
+) -> Result<(), Ended> {
     let Session { broker, listener, clock, shutdown, max_idle, reader, place, .. } = session;
     let line = Line { clock, shutdown, max_idle: *max_idle, place };
-    let mut slots: VecDeque<Slot> = VecDeque::new();
+    let mut slots = P::default();
     let mut last_request = clock.monotonic();
     let mut idle_timer = max_idle.map(|idle| clock.sleep(idle));
     let mut stopping = pin!(shutdown.begun());
@@ -254,7 +167,7 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
             () = async { match mute.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
                 mute = None;
             }
-            frame = reader.next(stream), if mute.is_none() && may_read(&slots, broker) => {
+            frame = reader.next(stream), if mute.is_none() && slots.may_read() => {
                 let burst = gathering.take();
                 let Ok(Some(frame)) = frame else {
                     drop(burst);
@@ -263,14 +176,14 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
                 };
                 last_request = clock.monotonic();
                 place.touch(last_request);
-                let (bytes, overlap) = (frame.len(), Overlap::of(*listener, &frame));
-                if !may_begin(slots.iter(), overlap) {
+                let (bytes, overlap) = (frame.len(), P::overlap_of(*listener, &frame));
+                if !slots.may_begin(overlap) {
                     let (broker, connection) = (broker.clone(), connection.clone());
                     let arrived = last_request;
                     // The broker receives the frame when this future is polled for the first time.
                     let reply: ReplyFuture =
                         Box::pin(async move { broker.handle_late(&connection, frame, arrived).await });
-                    slots.push_back(Slot::Working(Work::new(reply, bytes, overlap, false)));
+                    slots.push(Slot::Working(Work::new(reply, bytes, overlap, false)));
                     continue;
                 }
                 let has_more = overlap == Overlap::Produce && reader.has_more();
@@ -288,8 +201,8 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
                         let time = line.answer(stream, reply, &mut slots).await?;
                         mute = time.map(|time| clock.sleep(time));
                     }
-                    Poll::Ready(reply) => slots.push_back(Slot::Done(reply)),
-                    Poll::Pending => slots.push_back(Slot::Working(work)),
+                    Poll::Ready(reply) => slots.push(Slot::Done(reply)),
+                    Poll::Pending => slots.push(Slot::Working(work)),
                 }
             }
             () = std::future::ready(()), if gathering.is_some() => gathering = None,
@@ -323,9 +236,8 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
 }
 
 /// Appends the batches that were read before the connection ended. A producer with acks=0 does not wait for that.
-async fn finish_appends(connection: &Connection, slots: &mut VecDeque<Slot>, shutdown: &Shutdown) {
-    if !slots.iter().any(|slot| matches!(slot, Slot::Working(Work { overlap: Overlap::Produce, has_begun: true, .. })))
-    {
+async fn finish_appends(connection: &Connection, slots: &mut impl Pipeline, shutdown: &Shutdown) {
+    if !slots.has_writes() {
         return;
     }
     tokio::select! {
@@ -336,71 +248,32 @@ async fn finish_appends(connection: &Connection, slots: &mut VecDeque<Slot>, shu
     }
 }
 
-/// Returns whether another request may be read.
-fn may_read(slots: &VecDeque<Slot>, broker: &Broker) -> bool {
-    let held = slots.iter().map(Slot::holds).sum::<usize>();
-    let is_produce = |slot: &Slot| matches!(slot, Slot::Working(Work { overlap: Overlap::Produce, .. }));
-    let waits_for_bucket = || broker.node().bucket.is_some() && held < HELD_FOR_BUCKET && slots.iter().all(is_produce);
-    slots.len() < PIPELINED && (held < HELD || waits_for_bucket())
-}
-
-/// Returns whether a request may begin after these.
-fn may_begin<'a>(mut before: impl Iterator<Item = &'a Slot>, next: Overlap) -> bool {
-    before.all(|slot| match slot {
-        Slot::Working(work) => work.overlap.allows(next),
-        Slot::Done(_) => true,
-    })
-}
-
-/// Polls all requests in progress, in order, until the first one has its response.
-async fn next_reply(slots: &mut VecDeque<Slot>) -> Reply {
+/// Polls the requests in progress until the first one has its response.
+async fn next_reply(slots: &mut impl Pipeline) -> Reply {
     poll_fn(|context| {
-        advance(slots, context);
-        match slots.pop_front() {
-            Some(Slot::Done(reply)) => Poll::Ready(reply),
-            Some(working) => {
-                slots.push_front(working);
-                Poll::Pending
-            }
-            None => Poll::Pending,
-        }
+        slots.advance(context);
+        slots.pop_reply().map_or(Poll::Pending, Poll::Ready)
     })
     .await
 }
 
 /// Polls all requests in progress until the future is dropped.
-async fn work_on(slots: &mut VecDeque<Slot>) -> Infallible {
+async fn work_on(slots: &mut impl Pipeline) -> Infallible {
     poll_fn(|context| {
-        advance(slots, context);
+        slots.advance(context);
         Poll::Pending
     })
     .await
 }
 
-/// Polls each request that has begun, and begins those that may.
-fn advance(slots: &mut VecDeque<Slot>, context: &mut Context<'_>) {
-    for index in 0..slots.len() {
-        let may_begin = match &slots[index] {
-            Slot::Working(work) => work.has_begun || may_begin(slots.iter().take(index), work.overlap),
-            Slot::Done(_) => false,
-        };
-        if let Slot::Working(work) = &mut slots[index]
-            && may_begin
-            && let Poll::Ready(reply) = work.poll(context)
-        {
-            slots[index] = Slot::Done(reply);
-        }
-    }
-}
-
 /// Removes the small responses that are next and ready, and returns their bytes.
-fn ready_responses(slots: &mut VecDeque<Slot>) -> Bytes {
+fn ready_responses(slots: &mut impl Pipeline) -> Bytes {
     let mut joined = Vec::new();
-    while let Some(Slot::Done(Reply::Send(frame))) = slots.front_mut()
+    while let Some(Slot::Done(Reply::Send(frame))) = slots.first_mut()
         && frame.len() <= JOINED
     {
         joined.put(frame);
-        slots.pop_front();
+        slots.discard_first();
     }
     joined.into()
 }
@@ -424,7 +297,7 @@ impl<'a> Line<'a> {
         &self,
         stream: &mut BoxStream,
         reply: Reply,
-        slots: &mut VecDeque<Slot>,
+        slots: &mut impl Pipeline,
     ) -> Result<Option<Duration>, Ended> {
         let (frame, mute) = match reply {
             Reply::Send(frame) => (frame, None),
@@ -456,12 +329,7 @@ impl<'a> Line<'a> {
     }
 
     /// Writes the rest of a response while the client reads it. Fails if the client does not read.
-    async fn press(
-        &self,
-        stream: &mut BoxStream,
-        mut frame: impl Buf,
-        slots: &mut VecDeque<Slot>,
-    ) -> Result<(), Ended> {
+    async fn press(&self, stream: &mut BoxStream, mut frame: impl Buf, slots: &mut impl Pipeline) -> Result<(), Ended> {
         let mut stopped = pin!(async {
             self.shutdown.begun().await;
             self.clock.sleep(DRAIN).await;
@@ -570,7 +438,7 @@ mod tests {
             let working = |reply, overlap| Slot::Working(Work::new(reply, 0, overlap, false));
             let mut slots = VecDeque::from([working(waits, first), working(next_work, next)]);
             poll_fn(|context| {
-                advance(&mut slots, context);
+                slots.advance(context);
                 Poll::Ready(())
             })
             .await;

@@ -9,6 +9,8 @@ mod alarm;
 mod connection;
 pub mod frame;
 mod gate;
+mod pipeline;
+mod round_pipeline;
 
 use std::collections::HashMap;
 use std::io;

@@ -26,7 +26,7 @@ pub(super) async fn handle(
     context: &Context,
     request: OffsetCommitRequest,
 ) -> Outcome<OffsetCommitResponse> {
-    let _turn = context.connection.turn.lock().await;
+    let turn = context.connection.turn.lock().await;
     let by_id = context.version >= 10;
     // The topics of the response in the order of the request. The results of the coordinator are filled in later.
     let mut answers: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
@@ -72,7 +72,12 @@ pub(super) async fn handle(
         retention_time_ms: request.retention_time_ms,
         topics,
     };
-    let reply = groups.ask(&group_id, |shard, token, now| shard.commit(token, commit, now)).await;
+    let committing = groups.ask(&group_id, |shard, token, now| {
+        // The coordinator stays locked until this commit is appended, so the next one cannot overtake it.
+        drop(turn);
+        shard.commit(token, commit, now)
+    });
+    let reply = committing.await;
     let code_of = |code| match code {
         ErrorCode::GROUP_ID_NOT_FOUND if context.version < 9 => ErrorCode::ILLEGAL_GENERATION,
         code => code,

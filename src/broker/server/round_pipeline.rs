@@ -1,0 +1,284 @@
+//! The pipeline of a broker whose data directory is in an object store.
+//!
+//! Every write waits for a round of the store, so throughput depends on how many writes share one. Produce requests and
+//! offset commits therefore overlap, and are limited by their bytes instead of their number. Thousands may be waiting, so
+//! no operation scans the queue: each request has its own waker.
+//!
+//! Writes keep their order because they are first polled in order, and then queue for the connection's fair lock.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+use parking_lot::Mutex;
+use strandline_broker::{Listener, Reply};
+use strandline_protocol::ApiKey;
+use tokio::task::coop::unconstrained;
+
+use super::pipeline::{HELD, Overlap, PIPELINED, Pipeline, Slot};
+
+/// How many bytes the writes that wait for a round may hold.
+const MAX_WRITE_BYTES: usize = 32 << 20;
+/// The approximate memory of a waiting write, in addition to its frame.
+const WRITE_OVERHEAD: usize = 4 << 10;
+
+fn shares_round(overlap: Overlap) -> bool {
+    matches!(overlap, Overlap::Produce | Overlap::Group)
+}
+
+/// The pipeline; see the module.
+#[derive(Default)]
+pub(super) struct RoundPipeline {
+    entries: VecDeque<Entry>,
+    /// The sequence number of the first entry.
+    first: u64,
+    /// How many entries at the end have not begun.
+    deferred: usize,
+    /// How many requests of each kind have begun and are not complete.
+    running: BTreeMap<Overlap, usize>,
+    held: Held,
+    wakeups: Arc<Mutex<Wakeups>>,
+}
+
+struct Entry {
+    slot: Slot,
+    waker: Waker,
+    held: Held,
+}
+
+/// The bytes that count towards each limit.
+#[derive(Default, Clone, Copy)]
+struct Held {
+    by_writes: usize,
+    by_others: usize,
+}
+
+impl Held {
+    fn of(slot: &Slot, is_write: bool) -> Held {
+        match is_write {
+            true => Held { by_writes: slot.holds() + WRITE_OVERHEAD, by_others: 0 },
+            false => Held { by_writes: 0, by_others: slot.holds().max(HELD / PIPELINED) },
+        }
+    }
+
+    /// Changes one entry's share of this total.
+    fn update(&mut self, share: &mut Held, new: Held) {
+        self.by_writes = self.by_writes - share.by_writes + new.by_writes;
+        self.by_others = self.by_others - share.by_others + new.by_others;
+        *share = new;
+    }
+}
+
+#[derive(Default)]
+struct Wakeups {
+    /// The sequence numbers of the requests to poll.
+    requests: BTreeSet<u64>,
+    task: Option<Waker>,
+}
+
+struct RequestWaker {
+    sequence: u64,
+    wakeups: Arc<Mutex<Wakeups>>,
+}
+
+impl Wake for RequestWaker {
+    fn wake(self: Arc<Self>) {
+        let mut wakeups = self.wakeups.lock();
+        wakeups.requests.insert(self.sequence);
+        let task = wakeups.task.take();
+        drop(wakeups);
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+impl RoundPipeline {
+    /// Returns whether a request may overlap with all running ones.
+    fn allows(&self, next: Overlap) -> bool {
+        let allows = |running: Overlap| running.allows(next) || shares_round(running) && shares_round(next);
+        self.running.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
+    }
+
+    fn poll_entry(&mut self, index: usize) {
+        let Some(entry) = self.entries.get_mut(index) else { return };
+        let Slot::Working(work) = &mut entry.slot else { return };
+        let overlap = work.overlap;
+        // A request that ran out of the task's budget would not queue for the lock, and a later one could overtake it.
+        let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));
+        if let Poll::Ready(reply) = polled {
+            entry.slot = Slot::Done(reply);
+            *self.running.entry(overlap).or_default() -= 1;
+        }
+        self.held.update(&mut entry.held, Held::of(&entry.slot, shares_round(overlap)));
+    }
+}
+
+impl Pipeline for RoundPipeline {
+    fn overlap_of(listener: Listener, frame: &[u8]) -> Overlap {
+        let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
+        match key {
+            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => Overlap::Group,
+            _ => Overlap::of(listener, frame),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    fn may_read(&self) -> bool {
+        self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < HELD
+    }
+
+    fn may_begin(&self, next: Overlap) -> bool {
+        // The produce requests of a burst have not queued for the lock yet, so a commit would overtake them.
+        next != Overlap::Group && self.deferred == 0 && self.allows(next)
+    }
+
+    fn has_writes(&self) -> bool {
+        self.held.by_writes > 0
+    }
+
+    fn push(&mut self, slot: Slot) {
+        let sequence = self.first + self.entries.len() as u64;
+        let is_write = match &slot {
+            Slot::Working(work) if work.has_begun => {
+                *self.running.entry(work.overlap).or_default() += 1;
+                // The next poll registers its own waker.
+                self.wakeups.lock().requests.insert(sequence);
+                shares_round(work.overlap)
+            }
+            Slot::Working(work) => {
+                self.deferred += 1;
+                // A commit that is about to begin must not stop the connection from reading.
+                self.deferred == 1 && shares_round(work.overlap) && self.allows(work.overlap)
+            }
+            // Only a write can have begun behind waiting writes.
+            Slot::Done(_) => self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap)),
+        };
+        let mut held = Held::default();
+        self.held.update(&mut held, Held::of(&slot, is_write));
+        let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
+        self.entries.push_back(Entry { slot, waker, held });
+    }
+
+    fn advance(&mut self, context: &mut Context<'_>) {
+        let woken = {
+            let mut wakeups = self.wakeups.lock();
+            wakeups.task = Some(context.waker().clone());
+            std::mem::take(&mut wakeups.requests)
+        };
+        for sequence in woken.range(self.first..) {
+            self.poll_entry((sequence - self.first) as usize);
+        }
+        while self.deferred > 0 {
+            let index = self.entries.len() - self.deferred;
+            match &self.entries[index].slot {
+                Slot::Working(work) if self.allows(work.overlap) => *self.running.entry(work.overlap).or_default() += 1,
+                _ => break,
+            }
+            self.deferred -= 1;
+            self.poll_entry(index);
+        }
+    }
+
+    fn pop_reply(&mut self) -> Option<Reply> {
+        let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, Slot::Done(_)))?;
+        self.first += 1;
+        self.held.update(&mut entry.held, Held::default());
+        match entry.slot {
+            Slot::Done(reply) => Some(reply),
+            Slot::Working(_) => None,
+        }
+    }
+
+    fn first_mut(&mut self) -> Option<&mut Slot> {
+        self.entries.front_mut().map(|entry| &mut entry.slot)
+    }
+
+    fn discard_first(&mut self) {
+        self.pop_reply();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::pipeline::Work;
+
+    /// A pipeline that records the order in which its requests are polled.
+    #[derive(Default)]
+    struct Harness {
+        pipeline: RoundPipeline,
+        polls: Arc<Mutex<Vec<usize>>>,
+        /// Dropping a sender completes its request.
+        pending: Vec<oneshot::Sender<()>>,
+    }
+
+    impl Harness {
+        fn send(&mut self, overlap: Overlap, bytes: usize) {
+            let (sender, mut receiver) = oneshot::channel();
+            let (number, polls) = (self.pending.len(), self.polls.clone());
+            self.pending.push(sender);
+            let reply = poll_fn(move |context| {
+                polls.lock().push(number);
+                pin!(&mut receiver).poll(context).map(|_| Reply::Close(number.to_string()))
+            });
+            self.pipeline.push(Slot::Working(Work::new(Box::pin(reply), bytes, overlap, false)));
+            self.advance();
+        }
+
+        fn advance(&mut self) {
+            self.pipeline.advance(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+
+    #[test]
+    fn thousands_of_writes_overlap_with_linear_work_and_are_answered_in_order() {
+        let mut harness = Harness::default();
+        for number in 0..5000 {
+            assert!(harness.pipeline.may_read());
+            harness.send([Overlap::Produce, Overlap::Group][number % 2], 200);
+        }
+        assert_eq!(*harness.polls.lock(), Vec::from_iter(0..5000));
+        while harness.pending.pop().is_some() {
+            assert!(harness.pipeline.pop_reply().is_none());
+            harness.advance();
+        }
+        assert_eq!(harness.polls.lock().len(), 10_000);
+        for number in 0..5000 {
+            assert!(matches!(harness.pipeline.pop_reply(), Some(Reply::Close(text)) if text == number.to_string()));
+        }
+        assert!(!harness.pipeline.has_writes());
+    }
+
+    #[test]
+    fn writes_are_limited_by_bytes_and_other_requests_as_on_a_local_disk() {
+        let limits = [(Overlap::Produce, 1 << 20, 32), (Overlap::Group, 0, 8192), (Overlap::Fetch, 100, PIPELINED)];
+        for (overlap, bytes, expected) in limits {
+            let mut harness = Harness::default();
+            while harness.pipeline.may_read() {
+                harness.send(overlap, bytes);
+            }
+            assert_eq!(harness.pending.len(), expected);
+        }
+    }
+
+    #[test]
+    fn a_read_waits_for_earlier_commits_and_holds_back_later_ones() {
+        let mut harness = Harness::default();
+        for overlap in [Overlap::Group, Overlap::None, Overlap::Group] {
+            harness.send(overlap, 100);
+        }
+        assert_eq!(*harness.polls.lock(), [0]);
+        harness.pending.remove(0);
+        harness.advance();
+        assert_eq!(*harness.polls.lock(), [0, 0, 1]);
+    }
+}
