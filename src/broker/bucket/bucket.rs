@@ -3,8 +3,10 @@
 //! Its requests run on threads of their own. So a file can be loaded from any thread, even if all threads of the broker wait
 //! for it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,14 +21,16 @@ use strandline_common::shutdown::Shutdown;
 use strandline_config::{Values, bucket};
 use strandline_log::fs::{BeforeRound, RealFs, Remote};
 use strandline_log::{ReadOnlyDir, StorageError};
-use strandline_store::Options;
+use strandline_store::{Options, StoreError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, watch};
 
 use crate::cache::Cache;
+use crate::clients::Clients;
 use crate::error::{BucketError, Cause};
 use crate::files::Files;
 use crate::format::{self, Claimant};
+use crate::names::ChunkName;
 use crate::options::BucketOptions;
 use crate::pace::Pace;
 use crate::plan::{LIMITS, Noted};
@@ -40,7 +44,9 @@ const MAX_UNSTORED: u64 = 128 << 20;
 /// Above this many, compaction and restores wait, so that they never cause that refusal.
 const MAX_UNSTORED_COPIES: u64 = 32 << 20;
 /// How long a reader waits for a start or a checkpoint to complete, and its pause between two attempts.
-const READER_WAITS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(250));
+pub(crate) const READER_WAITS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(250));
+/// How long startup rereads a journal that a running broker is replacing.
+const PREVIEW_WAIT: Duration = Duration::from_secs(1);
 
 /// A data dir in an object store. It is the [file system](crate::fs) of its broker.
 #[derive(Debug)]
@@ -58,6 +64,12 @@ pub(crate) struct Shared {
     pub(crate) clock: SharedClock,
     pub(crate) runtime: Handle,
     tasks: Shutdown,
+    cancel: Shutdown,
+    clients: Arc<Clients>,
+    /// Whether the data directory was claimed, so that `table` is its newest state.
+    pub(crate) is_writer: AtomicBool,
+    /// The chunks that the journal referred to when a chunk was last found missing.
+    pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkName>>>,
     /// The requests of rounds and of the checks of the claim,
     pub(crate) lasting: Requests,
     /// and all others.
@@ -103,7 +115,7 @@ impl Bucket {
     /// [`BucketError`].
     pub fn read(options: BucketOptions) -> Result<Option<Found>, BucketError> {
         let bucket = Bucket::new(options)?;
-        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state())? {
+        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_WAITS.0))? {
             Reading::Absent => return Ok(None),
             Reading::Certain(table) => (table, None),
             Reading::Uncertain(table, Claimant { host, time }) => {
@@ -115,11 +127,43 @@ impl Bucket {
             }
         };
         bucket.shared.adopt(table);
+        bucket.finish_startup();
         Ok(Some((bucket, note)))
     }
 
+    /// Like [`Bucket::read`], but returns `None` unless another broker may be running on the data directory.
+    ///
+    /// # Errors
+    /// [`BucketError`].
+    pub fn preview_takeover(options: BucketOptions) -> Result<Option<Arc<Bucket>>, BucketError> {
+        let bucket = Bucket::new(options)?;
+        let shared = bucket.shared.clone();
+        let reading = bucket.shared.run_step(async move {
+            match protocol::may_have_writer(&shared.brief).await? {
+                true => shared.read_state(PREVIEW_WAIT).await,
+                false => Ok(Reading::Absent),
+            }
+        })?;
+        let (Reading::Certain(table) | Reading::Uncertain(table, _)) = reading else { return Ok(None) };
+        bucket.shared.adopt(table);
+        Ok(Some(bucket))
+    }
+
+    /// Makes reads fail within seconds from here on, because clients wait for them.
+    pub fn finish_startup(&self) {
+        self.shared.brief.set_patience(Patience::Brief);
+    }
+
+    /// Adds credentials to try when the store rejects the current ones.
+    ///
+    /// # Errors
+    /// The options contain no usable credentials.
+    pub fn offer_credentials(&self, options: Options) -> Result<(), StoreError> {
+        self.shared.clients.offer(options)
+    }
+
     fn new(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
-        let BucketOptions { url, store, local, clock, cache_dir, cache_bytes, timeout, .. } = options;
+        let BucketOptions { url, store, local, clock, cache_dir, cache_bytes, timeout, cancel, .. } = options;
         let fail = |cause| BucketError { url: url.clone(), cause };
         let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("bucket").enable_all().build();
         let runtime = runtime.map_err(|error| fail(Cause::Failed(error.to_string())))?;
@@ -131,10 +175,15 @@ impl Bucket {
             }
         };
         let wake = Arc::new(Notify::new());
+        let clients = Arc::new(Clients::new(store));
         let shared = Shared {
-            lasting: Requests::new(store.clone(), clock.clone(), Patience::Until(timeout)),
-            brief: Requests::new(store, clock.clone(), Patience::Brief),
-            files: Mutex::new(Files::of(&Table::default(), &cache, wake.clone())),
+            lasting: Requests::new(clients.clone(), clock.clone(), Patience::Until(timeout)),
+            brief: Requests::new(clients.clone(), clock.clone(), Patience::Startup(timeout)),
+            is_writer: AtomicBool::new(false),
+            live_chunks: tokio::sync::Mutex::default(),
+            clients,
+            cancel,
+            files: Mutex::new(Files::of(&Table::default(), wake.clone())),
             runtime: runtime.handle().clone(),
             tasks: Shutdown::new(),
             table: Arc::default(),
@@ -313,12 +362,19 @@ impl Shared {
         &self,
         step: impl Future<Output = Result<T, Cause>> + Send + 'static,
     ) -> Result<T, BucketError> {
-        self.wait(step).unwrap_or(Err(Cause::Closed)).map_err(|cause| self.error(cause))
+        let store = self.clients.current();
+        let step = async move {
+            store.log_in().await.map_err(|error| Cause::Failed(error.to_string()))?;
+            step.await
+        };
+        let cancel = self.cancel.clone();
+        let outcome = self.wait(async move { cancel.unless_begun(step).await });
+        outcome.ok().flatten().unwrap_or(Err(Cause::Closed)).map_err(|cause| self.error(cause))
     }
 
     /// Makes a loaded table the state of the data dir.
     fn adopt(&self, table: Table) {
-        *self.files.lock() = Files::of(&table, &self.cache, self.wake.clone());
+        *self.files.lock() = Files::of(&table, self.wake.clone());
         *self.table.lock() = table;
     }
 
@@ -326,13 +382,14 @@ impl Shared {
     async fn start(self: Arc<Self>, pace: Pace) -> Result<(), Cause> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
         let claim = Claim::take(&self.brief, bytes).await?;
+        self.is_writer.store(true, Ordering::Relaxed);
         if let Some(loaded) = claim.load(&self.brief).await? {
             if !loaded.is_closed
                 && let Some(Claimant { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
             {
                 let url = &self.url;
                 tracing::warn!(
-                    "the broker that started on host {host} at {time} has not closed {url}: it ends if it runs"
+                    "the broker that started on host {host} at {time} has not closed {url}: if it is still running, it will stop"
                 );
             }
             self.adopt(loaded.table);
@@ -345,10 +402,13 @@ impl Shared {
     }
 
     /// Reads the state. Repeats that while a checkpoint is being replaced, or a start has not written its first one.
-    async fn read_state(self: Arc<Self>) -> Result<Reading, Cause> {
-        let deadline = self.clock.monotonic() + READER_WAITS.0;
+    pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<Reading, Cause> {
+        let mut deadline = None;
         loop {
-            match protocol::read(&self.brief).await {
+            let reading = protocol::read(&self.brief).await;
+            // The wait starts after the first attempt, which may be slow.
+            let deadline = *deadline.get_or_insert(self.clock.monotonic() + wait);
+            match reading {
                 Ok(Reading::Uncertain(..)) | Err(Cause::Damaged(_)) if self.clock.monotonic() < deadline => {}
                 reading => return reading,
             }
@@ -380,7 +440,9 @@ pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, Storage
     let (defaults, _) = Values::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());
     // The caller reads the URL as a store of remote segments next, and reports this error as such.
-    let Ok(options) = options else { return Ok(None) };
+    let Ok(mut options) = options else { return Ok(None) };
+    // A reader reports an outage within seconds.
+    options.timeout = Duration::ZERO;
     let read = Bucket::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
     let Some((bucket, note)) = read else { return Ok(None) };
     Ok(Some(ReadOnlyDir::open(bucket, Path::new(url))?.with_note(note)))

@@ -1,4 +1,4 @@
-//! The local copies of files. A file is whole on the local disk or absent, and is loaded when its bytes are first used.
+//! The cache directory, and the state of each file in it.
 //!
 //! ```text
 //! bucket.cache.dir/strandline-bucket-<random>/
@@ -8,28 +8,23 @@
 //! Crash: the folder stays. The next start on this machine finds its lock free, and removes it in the background, because a
 //! file system needs seconds to free gigabytes.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::thread::JoinHandle;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use strandline_common::blocking::{DiskMutex, in_place};
+use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_log::dir::LOCK;
-use strandline_log::fs::{File, FileLock, FileSystem, Map, OpenMode, SharedFs};
+use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 
-use crate::bucket::Shared;
-use crate::error::Cause;
-use crate::protocol;
-use crate::table::{Chunk, FileId, StoredFile};
+use crate::copy::LocalCopy;
+use crate::table::{FileId, StoredFile};
 
 const PREFIX: &str = "strandline-bucket-";
-/// How many chunks of one file are requested at once.
-const LOADED_AT_ONCE: usize = 32;
 
 /// The folder with the copies.
 #[derive(Debug)]
@@ -41,7 +36,9 @@ pub(crate) struct Cache {
     tidying: Mutex<Option<JoinHandle<()>>>,
     /// The size of all copies.
     pub(crate) bytes: AtomicU64,
-    copies: AtomicU64,
+    pub(crate) copies: AtomicU64,
+    /// Whether the disk had little space at the last measurement.
+    pub(crate) is_disk_small: AtomicBool,
     process: u32,
 }
 
@@ -57,7 +54,16 @@ impl Cache {
         let mut abandoned = abandoned_folders(fs.as_ref(), parent)?;
         abandoned.retain(|other| *other != dir);
         let tidying = remove_in_background(fs.clone(), abandoned).into();
-        Ok(Cache { fs, dir, lock: Mutex::new(Some(lock)), tidying, bytes: 0.into(), copies: 0.into(), process })
+        Ok(Cache {
+            fs,
+            dir,
+            lock: Mutex::new(Some(lock)),
+            tidying,
+            bytes: 0.into(),
+            copies: 0.into(),
+            is_disk_small: false.into(),
+            process,
+        })
     }
 
     /// Returns whether this is a forked child of the process that has the folder.
@@ -128,23 +134,11 @@ pub(crate) struct Inode {
     pub(crate) users: AtomicUsize,
     /// Locked while the copy is loaded, written or dropped.
     pub(crate) copy: DiskMutex<Option<LocalCopy>>,
-    cache: Arc<Cache>,
-}
-
-/// The copy of a file. Dropping it removes it from the disk; slices of its map stay valid.
-#[derive(Debug)]
-pub(crate) struct LocalCopy {
-    path: PathBuf,
-    len: u64,
-    /// They are closed while the file has no users.
-    file: Option<Arc<dyn File>>,
-    map: Option<Arc<dyn Map>>,
-    cache: Arc<Cache>,
 }
 
 impl Inode {
     /// Returns a new, empty file without a name.
-    pub(crate) fn empty(cache: &Arc<Cache>, id: FileId, modified: Timestamp) -> Arc<Inode> {
+    pub(crate) fn empty(id: FileId, modified: Timestamp) -> Arc<Inode> {
         Arc::new(Inode {
             id: id.into(),
             len: 0.into(),
@@ -157,13 +151,12 @@ impl Inode {
             used_at: 0.into(),
             users: 0.into(),
             copy: DiskMutex::new(None),
-            cache: cache.clone(),
         })
     }
 
     /// Returns a file that is only in the store.
-    pub(crate) fn stored(cache: &Arc<Cache>, id: FileId, file: &StoredFile) -> Arc<Inode> {
-        let inode = Inode::empty(cache, id, file.modified);
+    pub(crate) fn stored(id: FileId, file: &StoredFile) -> Arc<Inode> {
+        let inode = Inode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
         inode.stored_len.store(file.len, Relaxed);
         inode.has_stored_name.store(true, Relaxed);
@@ -193,151 +186,7 @@ impl Inode {
         if self.users.load(Relaxed) == 0
             && let Some(copy) = self.copy.try_lock().as_deref_mut().and_then(Option::as_mut)
         {
-            copy.file = None;
-            copy.map = None;
-        }
-    }
-}
-
-impl LocalCopy {
-    fn create(cache: &Arc<Cache>) -> io::Result<LocalCopy> {
-        let path = cache.dir.join(cache.copies.fetch_add(1, Relaxed).to_string());
-        let file = cache.fs.open(&path, OpenMode::Fresh)?;
-        Ok(LocalCopy { path, len: 0, file: Some(file), map: None, cache: cache.clone() })
-    }
-
-    /// Returns the file, open for reading and writing.
-    pub(crate) fn file(&mut self) -> io::Result<&Arc<dyn File>> {
-        let file = match self.file.take() {
-            Some(file) => file,
-            None => {
-                let file = self.cache.fs.open(&self.path, OpenMode::Create)?;
-                if file.len()? < self.len {
-                    return Err(io::Error::new(
-                        io::ErrorKind::NotFound,
-                        format!("{} was removed", self.path.display()),
-                    ));
-                }
-                file
-            }
-        };
-        Ok(self.file.insert(file))
-    }
-
-    /// Returns a map of at least `len` bytes.
-    pub(crate) fn map(&mut self, len: u64) -> io::Result<&Arc<dyn Map>> {
-        let map = match self.map.take().filter(|map| map.len() >= len) {
-            Some(map) => map,
-            None => self.file()?.map(len)?,
-        };
-        Ok(self.map.insert(map))
-    }
-
-    /// Records its new length.
-    pub(crate) fn resized(&mut self, len: u64) {
-        self.cache.bytes.fetch_add(len, Relaxed);
-        self.cache.bytes.fetch_sub(self.len, Relaxed);
-        self.len = len;
-    }
-}
-
-impl Drop for LocalCopy {
-    fn drop(&mut self) {
-        self.resized(0);
-        self.file = None;
-        self.map = None;
-        if !self.cache.is_inherited() {
-            // It is removed with the folder at the latest.
-            let _ = self.cache.fs.remove_file(&self.path);
-        }
-    }
-}
-
-impl Shared {
-    /// Runs `work` on the copy of the file `name`, which is loaded if it is absent.
-    pub(crate) fn with_copy<T>(
-        self: &Arc<Self>,
-        inode: &Inode,
-        name: &str,
-        work: impl FnOnce(&mut LocalCopy) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let mut slot = inode.copy.lock();
-        let is_absent = slot.is_none();
-        if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
-            self.read_ahead(name);
-        }
-        let done = self.load(inode, name, &mut slot).and_then(work);
-        drop(slot);
-        inode.close_if_unused();
-        if is_absent && inode.stored_len.load(Relaxed) > 0 {
-            self.evict();
-        }
-        done.map_err(|error| self.cache_error(error))
-    }
-
-    /// Returns the copy in the locked `slot` of a file, and loads it first if it is absent.
-    pub(crate) fn load<'a>(
-        self: &Arc<Self>,
-        inode: &Inode,
-        name: &str,
-        slot: &'a mut Option<LocalCopy>,
-    ) -> io::Result<&'a mut LocalCopy> {
-        if let Some(Err(error)) = slot.as_mut().map(LocalCopy::file) {
-            // Some systems remove old files from the temporary folder.
-            if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
-                return Err(error);
-            }
-            *slot = None;
-        }
-        let copy = match slot.take() {
-            Some(copy) => copy,
-            None => self.download(inode, name).inspect_err(|_| inode.is_cached.store(false, Relaxed))?,
-        };
-        inode.is_cached.store(true, Relaxed);
-        inode.used_at.store(self.clock.monotonic().as_micros() as u64, Relaxed);
-        Ok(slot.insert(copy))
-    }
-
-    /// Creates a copy with the bytes in the store.
-    fn download(self: &Arc<Self>, inode: &Inode, name: &str) -> io::Result<LocalCopy> {
-        self.check_open()?;
-        let mut copy = LocalCopy::create(&inode.cache)?;
-        if inode.len() == 0 {
-            return Ok(copy);
-        }
-        let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
-            return Err(io::Error::other(format!("{name} was deleted from {} while it was read", self.url)));
-        };
-        let file = copy.file()?.clone();
-        if !stored.chunks.is_empty() {
-            self.wait(self.clone().download_chunks(stored.chunks, file.clone(), name.to_owned()))??;
-        }
-        file.write_at(stored.chunked, &mut [IoSlice::new(&stored.tail.concat())])?;
-        copy.resized(stored.len);
-        Ok(copy)
-    }
-
-    async fn download_chunks(self: Arc<Self>, chunks: Vec<Chunk>, file: Arc<dyn File>, name: String) -> io::Result<()> {
-        let mut position = 0;
-        let downloads = chunks.into_iter().map(|chunk| {
-            let start = position;
-            position += u64::from(chunk.len);
-            self.download_chunk(chunk, start, file.as_ref(), &name)
-        });
-        let downloads: Vec<_> = downloads.collect();
-        stream::iter(downloads).buffer_unordered(LOADED_AT_ONCE).try_collect().await
-    }
-
-    async fn download_chunk(&self, chunk: Chunk, position: u64, file: &dyn File, name: &str) -> io::Result<()> {
-        let bytes = protocol::read_chunk(&self.brief, chunk, name).await.map_err(|cause| self.error(cause))?;
-        in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)]))
-    }
-
-    /// Converts an error of the local disk. A missing copy must not look like a missing file.
-    fn cache_error(&self, error: io::Error) -> io::Error {
-        match error.kind() {
-            io::ErrorKind::NotFound => self.error(Cause::Cache(error.to_string())).into(),
-            _ => error,
+            copy.close();
         }
     }
 }

@@ -17,7 +17,7 @@ pub struct BucketError {
 pub enum Cause {
     /// The next epoch is claimed.
     #[error(
-        "was taken over by host {host} at {time}: only one broker can write it. To read beside a broker, use open_log or \
+        "was taken over by host {host} at {time}: only one broker can write it. To read while a broker is running, use open_log or \
          connect"
     )]
     TakenOver {
@@ -45,13 +45,19 @@ pub enum Cause {
     Unconditional,
     /// There are objects, but no claim.
     #[error(
-        "is not empty and is not a data dir: name an empty folder. A store of remote segments and tables belongs in \
+        "is not empty and is not a data dir: use an empty prefix. A URL with remote segments and tables belongs in \
          object.store.url"
     )]
     Foreign,
     /// An object is missing or has wrong bytes.
     #[error("is damaged, because {0}: check that no lifecycle rule expires objects here")]
     Damaged(String),
+    /// The broker has deleted a file that a reader still needed.
+    #[error(
+        "changed during the read: its broker removed {0} through retention, compaction, tiering or topic deletion. Open \
+         it again to read the current records"
+    )]
+    Superseded(String),
     /// An object has a later version of the format.
     #[error("was written by a later release, because {object} has format {version}: upgrade strandline")]
     TooNew {

@@ -4,6 +4,7 @@
 //! those that a reader needs next.
 
 use std::collections::HashMap;
+use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,14 +12,18 @@ use std::time::Duration;
 
 use crate::bucket::Shared;
 use crate::cache::Inode;
+use crate::copy::LocalCopy;
 use crate::files::Node;
 use crate::plan::LIMITS;
 
 /// How many files and bytes are loaded in advance at most.
 const AHEAD: (usize, u64) = (32, 128 << 20);
 /// Of each kind in a folder, this many files stay if they were used within this time: one for the writer, one for a reader.
-/// Otherwise a cache that is too small for them would load a segment for each request.
+/// Otherwise a cache that is too small for them would load a segment for each request. They are still evicted to keep
+/// the disk from filling.
 const IN_USE: (usize, Duration) = (2, Duration::from_secs(10));
+/// With less space than this, reads copy their bytes: a mapped slice would keep an evicted file on the disk.
+const SMALL_DISK: u64 = 1 << 30;
 
 /// Returns the folder and the suffix of a name.
 fn kind(name: &str) -> (&str, &str) {
@@ -27,15 +32,27 @@ fn kind(name: &str) -> (&str, &str) {
 }
 
 impl Shared {
-    /// Returns how many bytes the copies may have: `bucket.cache.bytes`, or half of the space that the disk has for them.
-    fn cache_limit(&self) -> u64 {
+    /// Returns half of the space that the disk has for the copies.
+    fn disk_limit(&self) -> u64 {
         let usable = self.cache.fs.volume(&self.cache.dir).map_or(u64::MAX, |volume| volume.usable);
-        self.cache_bytes.min(usable.saturating_add(self.cache.bytes.load(Relaxed)) / 2)
+        let space = usable.saturating_add(self.cache.bytes.load(Relaxed));
+        self.cache.is_disk_small.store(space < SMALL_DISK, Relaxed);
+        space / 2
+    }
+
+    /// Returns about how many cached bytes the store also has.
+    pub(crate) fn evictable_bytes(&self) -> u64 {
+        let unstored = |node: &Node| match node {
+            Node::File(inode) => inode.len().saturating_sub(inode.stored_len.load(Relaxed)),
+            Node::Folder => 0,
+        };
+        let unstored: u64 = self.files.lock().names.values().map(unstored).sum();
+        self.cache.bytes.load(Relaxed).saturating_sub(unstored)
     }
 
     /// Begins to load the files that follow `name`.
     pub(crate) fn read_ahead(self: &Arc<Self>, name: &str) {
-        let mut room = AHEAD.1.min(self.cache_limit() / 4);
+        let mut room = AHEAD.1.min(self.cache_bytes.min(self.disk_limit()) / 4);
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let in_folder = later.take_while(|(other, _)| kind(other).0 == kind(name).0);
@@ -56,7 +73,7 @@ impl Shared {
         // The reader may have been faster, and its copy may have been dropped since.
         if inode.is_cached.load(Relaxed) {
             // The reader gets the error when it needs the file.
-            let _ = self.load(inode, name, &mut slot);
+            let _ = self.load(inode, name, 0, &mut slot);
         }
         drop(slot);
         inode.close_if_unused();
@@ -65,7 +82,8 @@ impl Shared {
 
     /// Drops the least recently used copies of stored files, while the cache is above its limit.
     pub(crate) fn evict(&self) {
-        let limit = self.cache_limit();
+        let disk_limit = self.disk_limit();
+        let limit = self.cache_bytes.min(disk_limit);
         if self.cache.bytes.load(Relaxed) <= limit {
             return;
         }
@@ -81,27 +99,47 @@ impl Shared {
         cached.sort_unstable_by_key(|(used_at, ..)| *used_at);
         let recent = self.clock.monotonic().saturating_sub(IN_USE.1).as_micros() as u64;
         let mut in_use: HashMap<(&str, &str), usize> = HashMap::new();
-        let mut droppable = Vec::new();
+        let mut idle = Vec::new();
+        let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
             let count = in_use.entry(kind(name)).or_default();
             if *used_at >= recent && inode.was_used.load(Relaxed) && *count < IN_USE.0 {
                 *count += 1;
+                busy.push(inode);
             } else {
-                droppable.push(inode);
+                idle.push(inode);
             }
         }
-        while self.cache.bytes.load(Relaxed) > limit
-            && let Some(inode) = droppable.pop()
-        {
-            // A write has this lock until it has changed the length.
-            if let Some(mut slot) = inode.copy.try_lock()
-                && inode.has_stored_name.load(Relaxed)
-                && inode.is_stored()
-                && slot.take().is_some()
+        for (mut inodes, limit) in [(idle, limit), (busy, disk_limit)] {
+            while self.cache.bytes.load(Relaxed) > limit
+                && let Some(inode) = inodes.pop()
             {
-                inode.is_cached.store(false, Relaxed);
-                inode.was_used.store(false, Relaxed);
+                if let Err(error) = self.evict_file(inode) {
+                    tracing::debug!(url = self.url, %error, "could not shrink a cached file");
+                }
             }
         }
+    }
+
+    /// Drops the bytes of a copy that the store also has.
+    pub(crate) fn evict_file(&self, inode: &Inode) -> io::Result<()> {
+        // A write holds this lock until it has changed the length.
+        let Some(mut slot) = inode.copy.try_lock() else { return Ok(()) };
+        let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
+        if inode.is_stored() {
+            *slot = None;
+            inode.is_cached.store(false, Relaxed);
+            inode.was_used.store(false, Relaxed);
+            return Ok(());
+        }
+        // Under continuous appends a file is never completely stored, so its end moves to a new copy.
+        let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);
+        if chunked > copy.start {
+            let mut shorter = LocalCopy::create(&self.cache, chunked)?;
+            shorter.fill_from(copy)?;
+            shorter.close();
+            *slot = Some(shorter);
+        }
+        Ok(())
     }
 }

@@ -15,7 +15,7 @@ use strandline_log::checkpoint::RECOVERY_POINT;
 use strandline_log::dir::LOCK;
 use tokio::sync::Notify;
 
-use crate::cache::{Cache, Inode};
+use crate::cache::Inode;
 use crate::pace::Pending;
 use crate::plan::{Noted, NotedFile};
 use crate::table::{Entry, FileId, Table};
@@ -57,10 +57,10 @@ pub(crate) struct Files {
 
 impl Files {
     /// Returns the files of a table. None is on the local disk.
-    pub(crate) fn of(table: &Table, cache: &Arc<Cache>, wake: Arc<Notify>) -> Files {
+    pub(crate) fn of(table: &Table, wake: Arc<Notify>) -> Files {
         let node = |entry: &Entry| match entry {
             Entry::Folder => Some(Node::Folder),
-            Entry::File(id) => table.files.get(id).map(|file| Node::File(Inode::stored(cache, *id, file))),
+            Entry::File(id) => table.files.get(id).map(|file| Node::File(Inode::stored(*id, file))),
         };
         Files {
             names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),

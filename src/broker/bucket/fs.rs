@@ -39,7 +39,7 @@ impl Bucket {
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (_, OpenMode::Create | OpenMode::Fresh) => {
                 files.check_parent(&name)?;
-                let inode = Inode::empty(&shared.cache, files.next_id(), shared.clock.now());
+                let inode = Inode::empty(files.next_id(), shared.clock.now());
                 files.insert(&name, Node::File(inode.clone()), shared.clock.monotonic());
                 inode
             }
@@ -183,7 +183,15 @@ impl FileSystem for Bucket {
     }
 
     fn volume(&self, dir: &Path) -> io::Result<Volume> {
-        self.local().volume(if self.name(dir).is_some() { &self.shared.cache.dir } else { dir })
+        if self.name(dir).is_none() {
+            return self.local().volume(dir);
+        }
+        // The broker measures its space every second and between large writes. Evicting here also makes room when no
+        // round runs, for example because another program fills the disk.
+        self.shared.evict();
+        let mut volume = self.local().volume(&self.shared.cache.dir)?;
+        volume.usable = volume.usable.saturating_add(self.shared.evictable_bytes());
+        Ok(volume)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -230,11 +238,15 @@ impl Shared {
         if bytes.is_empty() {
             return Ok(Bytes::new());
         }
-        let file = self.with_copy(inode, name, |copy| copy.file().cloned())?;
-        if file.read_at(range.start, &mut bytes)? < bytes.len() {
+        if self.read_at(inode, name, range.start, &mut bytes)? < bytes.len() {
             return Err(io::Error::other(format!("the copy of {name} ends before byte {}", range.end)));
         }
         Ok(bytes.into())
+    }
+
+    fn read_at(self: &Arc<Self>, inode: &Inode, name: &str, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let (start, file) = self.with_copy(inode, name, position, |copy| Ok((copy.start, copy.file()?.clone())))?;
+        file.read_at(position - start, buffer)
     }
 }
 
@@ -269,12 +281,12 @@ struct BucketFile {
 
 impl BucketFile {
     /// Runs `write`, which changes the bytes from `position` on, and leaves the file with the length that `len` returns for
-    /// its earlier one.
+    /// its earlier one. `write` receives the local copy, and the corresponding position in it.
     fn change(
         &self,
         position: u64,
         len: impl FnOnce(u64) -> u64,
-        write: impl FnOnce(&dyn File) -> io::Result<()>,
+        write: impl FnOnce(&dyn File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let User { shared, inode, name } = &self.user;
         if self.mode == OpenMode::Read {
@@ -287,10 +299,13 @@ impl BucketFile {
         }
         let rewrites = has_stored_name && position < inode.len();
         let _no_round = rewrites.then(|| shared.wait(shared.round.clone().lock_owned())).transpose()?;
-        shared.with_copy(inode, name, |copy| {
-            let written = write(copy.file()?.as_ref());
+        // A rewritten file is uploaded again from its first byte.
+        let from = if position < inode.len() { 0 } else { position };
+        shared.with_copy(inode, name, from, |copy| {
+            let local_position = position - copy.start;
+            let written = write(copy.file()?.as_ref(), local_position);
             let len = if written.is_ok() { len(inode.len()) } else { inode.len() };
-            copy.resized(len);
+            copy.set_end(len);
             let now = shared.clock.monotonic();
             let mut files = shared.files.lock();
             if written.is_ok() {
@@ -308,7 +323,7 @@ impl File for BucketFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         match parts.iter().map(|part| part.len() as u64).sum::<u64>() {
             0 => Ok(()),
-            size => self.change(position, |len| len.max(position + size), |file| file.write_at(position, parts)),
+            size => self.change(position, |len| len.max(position + size), |file, at| file.write_at(at, parts)),
         }
     }
 
@@ -318,7 +333,7 @@ impl File for BucketFile {
         if len == 0 {
             return Ok(0);
         }
-        shared.with_copy(inode, name, |copy| copy.file().cloned())?.read_at(position, &mut buffer[..len])
+        shared.read_at(inode, name, position, &mut buffer[..len])
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -327,7 +342,7 @@ impl File for BucketFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         // The rest of a failed write does not count for the length, and is overwritten by the next one.
-        if len == self.user.inode.len() { Ok(()) } else { self.change(len, |_| len, |file| file.set_len(len)) }
+        if len == self.user.inode.len() { Ok(()) } else { self.change(len, |_| len, |file, at| file.set_len(at)) }
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -336,9 +351,7 @@ impl File for BucketFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
         let User { shared, inode, name } = &self.user;
-        let map = BucketMap { user: User::of(shared, inode.clone(), name.clone()), len };
-        map.local()?;
-        Ok(Arc::new(map))
+        Ok(Arc::new(BucketMap { user: User::of(shared, inode.clone(), name.clone()), len }))
     }
 }
 
@@ -349,9 +362,12 @@ struct BucketMap {
 }
 
 impl BucketMap {
-    fn local(&self) -> io::Result<Arc<dyn Map>> {
+    /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
+    fn local(&self, position: u64) -> io::Result<(Arc<dyn Map>, u64)> {
         let User { shared, inode, name } = &self.user;
-        shared.with_copy(inode, name, |copy| copy.map(self.len).cloned())
+        // An empty slice at the very end still needs a map that is not empty.
+        let from = position.min(self.len.saturating_sub(1));
+        shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
     }
 }
 
@@ -361,14 +377,18 @@ impl Map for BucketMap {
     }
 
     fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.local()?.slice(start, len)
+        let (map, position) = self.local(start)?;
+        let bytes = map.slice(position, len)?;
+        let is_disk_small = self.user.shared.cache.is_disk_small.load(Relaxed);
+        Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
     }
 
     fn glance(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.local()?.glance(start, len)
+        let (map, position) = self.local(start)?;
+        map.glance(position, len)
     }
 
     fn kept(&self) -> Option<Kept> {
-        self.user.inode.copy.lock().as_mut()?.map(self.len).ok()?.kept()
+        self.user.inode.copy.lock().as_ref()?.kept()
     }
 }

@@ -12,9 +12,9 @@
 //! | why only one broker writes, and nothing that was confirmed is lost | `protocol`, `writer` |
 //! | which bytes go into the journal, and which into chunks | `plan` |
 //! | when a round begins | `pace`, and `rounds`, which runs them |
-//! | how requests are repeated and limited | `requests` |
+//! | how requests are repeated and limited | `requests`, `link`, `clients` |
 //! | the files as the broker sees them | `fs`, over the names in `files` |
-//! | which files are on the local disk | `cache`, `eviction` |
+//! | which files are on the local disk | `cache`, `copy`, `loading`, `eviction` |
 //! | how a data dir is opened, read without a broker, and closed | `bucket` |
 //!
 //! The modules up to `pace` have no I/O and no clock. `tests/simulation` runs them with several writers
@@ -22,11 +22,15 @@
 
 mod bucket;
 mod cache;
+mod clients;
+mod copy;
 mod error;
 mod eviction;
 mod files;
 mod format;
 mod fs;
+mod link;
+mod loading;
 mod names;
 mod options;
 mod pace;

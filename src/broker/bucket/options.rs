@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
+use strandline_common::shutdown::Shutdown;
 use strandline_config::{Values, broker as key};
 use strandline_log::fs::SharedFs;
 use strandline_store::{Options, Store, StoreError};
@@ -27,6 +28,8 @@ pub struct BucketOptions {
     pub interval: Duration,
     /// `bucket.timeout.ms`
     pub timeout: Duration,
+    /// Aborts startup, so that an abandoned attempt cannot take over later.
+    pub cancel: Shutdown,
 }
 
 impl BucketOptions {
@@ -60,6 +63,7 @@ impl BucketOptions {
             cache_bytes: properties.get(key::BUCKET_CACHE_BYTES).unsigned_abs(),
             interval: Duration::from_millis(properties.get(key::BUCKET_JOURNAL_INTERVAL_MS).unsigned_abs()),
             timeout: Duration::from_millis(properties.get(key::BUCKET_TIMEOUT_MS).unsigned_abs()),
+            cancel: Shutdown::new(),
         })
     }
 }

@@ -213,10 +213,20 @@ pub(crate) async fn read(objects: &dyn Objects) -> Result<Reading, Cause> {
     let next = read_claim(objects, loaded.as_ref().map_or(1, |loaded| loaded.epoch + 1)).await?;
     match (loaded, next) {
         (None, None) => Ok(Reading::Absent),
-        (None, Some(_)) => Err(Cause::Damaged(format!("it has no checkpoint in {JOURNAL}/"))),
+        (None, Some(_)) => Err(Cause::Damaged(format!(
+            "it has no checkpoint in {JOURNAL}/ (unless its first broker never finished starting)"
+        ))),
         (Some(loaded), None) => Ok(Reading::Certain(loaded.table)),
         (Some(loaded), Some(claimant)) => Ok(Reading::Uncertain(loaded.table, claimant)),
     }
+}
+
+/// Returns whether a broker may be running, because the newest journal object does not record a clean shutdown.
+pub(crate) async fn may_have_writer(objects: &dyn Objects) -> Result<bool, Cause> {
+    let newest = objects.list(JOURNAL).await?.into_iter().max();
+    let Some((object @ Object::Journal(name), len)) = newest else { return Ok(false) };
+    let Some(bytes) = objects.get(object, len).await? else { return Ok(true) };
+    Ok(!format::decode(name, bytes)?.is_closed)
 }
 
 /// Returns the bytes of a chunk of the file with this name.
@@ -225,9 +235,7 @@ pub(crate) async fn read_chunk(objects: &dyn Objects, chunk: Chunk, file: &str) 
     match objects.get(object, chunk.len.into()).await? {
         Some(bytes) if bytes.len() == chunk.len as usize && crc32c::crc32c(&bytes) == chunk.crc => Ok(bytes),
         Some(_) => Err(Cause::Damaged(format!("{object} of {file} has a wrong CRC"))),
-        None => {
-            Err(Cause::Damaged(format!("{object} of {file} is missing, unless the broker has just deleted that file")))
-        }
+        None => Err(Cause::Damaged(format!("{object} of {file} is missing"))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends the requests of the protocol to a store: repeats those that fail or are slow, and limits the transfers in flight.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,18 +10,17 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_store::Store;
-use tokio::sync::Semaphore;
+use strandline_store::{Failure, Store};
 
+use crate::clients::Clients;
 use crate::error::Cause;
+use crate::link::{Link, SLOWEST_RATE, Transfer, time_for};
 use crate::names::Object;
 use crate::plan::LIMITS;
 use crate::protocol::{Objects, Reply};
 
-/// How long an attempt may take, besides the time for its bytes,
-const ATTEMPT: Duration = Duration::from_secs(4);
-/// which is that at this many bytes a second.
-const SLOWEST_RATE: u64 = 256 << 10;
+/// How often the deadline of a slow transfer is recomputed.
+const RECHECK: Duration = Duration::from_secs(1);
 /// What a list or a deletion counts as, because it may need several pages.
 const PAGES: u64 = 16 * SLOWEST_RATE;
 /// The first and the longest pause between two attempts.
@@ -32,19 +31,37 @@ const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
 /// How long a request is repeated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Patience {
-    /// For a few seconds, because a start or a read waits for it.
+    /// For a few seconds, because a read waits for it.
     Brief,
+    /// For this time if the store has responded and the failure is transient. Otherwise briefly, so that a wrong
+    /// endpoint or wrong credentials are reported promptly.
+    Startup(Duration),
     /// For this time, after which the broker ends.
     Until(Duration),
 }
 
+/// The failed attempts of one request.
+#[derive(Debug, Clone, Copy)]
+struct Attempts {
+    count: u32,
+    elapsed: Duration,
+    /// Why the last attempt failed.
+    failure: Failure,
+    /// Whether the store has responded to any request.
+    has_responded: bool,
+}
+
 impl Patience {
     /// Returns the error of a request that must not be repeated again.
-    fn exhausted(self, failures: u32, elapsed: Duration, error: &str) -> Option<Cause> {
+    fn exhausted(self, attempts: Attempts, error: &str) -> Option<Cause> {
+        let Attempts { count, elapsed, failure, has_responded } = attempts;
         match self {
             // The process may have been paused during the first attempt.
-            _ if failures < 2 => None,
-            Patience::Brief => (failures >= BRIEF.0 || elapsed >= BRIEF.1).then(|| Cause::Failed(error.to_owned())),
+            _ if count < 2 => None,
+            Patience::Startup(limit) if has_responded && failure != Failure::Rejected && elapsed < limit => None,
+            Patience::Brief | Patience::Startup(_) => {
+                (count >= BRIEF.0 || elapsed >= BRIEF.1).then(|| Cause::Failed(error.to_owned()))
+            }
             Patience::Until(limit) => {
                 (elapsed >= limit).then(|| Cause::Unwritable { seconds: limit.as_secs(), error: error.to_owned() })
             }
@@ -52,45 +69,14 @@ impl Patience {
     }
 }
 
-/// Limits the transfers in one direction, so that each ends in time on a slow link, and a fast link is used.
-#[derive(Debug)]
-struct Link {
-    permits: Semaphore,
-    /// How many bytes of a transfer take one permit.
-    unit: AtomicU64,
-}
-
-impl Link {
-    const PERMITS: u32 = 64;
-    /// With the least unit one chunk is in flight, and with the greatest eight.
-    const UNITS: (u64, u64) = (128 << 10, 1 << 20);
-    /// More may be in flight after a transfer within the first time, and less after one beyond the second.
-    const TIMES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
-
-    fn new() -> Link {
-        Link { permits: Semaphore::new(Link::PERMITS as usize), unit: AtomicU64::new(2 * Link::UNITS.0) }
-    }
-
-    fn weight(&self, len: u64) -> u32 {
-        len.div_ceil(self.unit.load(Ordering::Relaxed)).min(Link::PERMITS.into()) as u32
-    }
-
-    fn note(&self, len: u64, took: Duration) {
-        let unit = self.unit.load(Ordering::Relaxed);
-        if took > Link::TIMES.1 {
-            self.unit.store(Link::UNITS.0, Ordering::Relaxed);
-        } else if took < Link::TIMES.0 && len >= unit {
-            self.unit.store(Link::UNITS.1.min(2 * unit), Ordering::Relaxed);
-        }
-    }
-}
-
 /// The requests to the store of one data dir.
 #[derive(Debug)]
 pub(crate) struct Requests {
-    store: Store,
+    clients: Arc<Clients>,
+    root: Path,
     clock: SharedClock,
-    patience: Patience,
+    patience: Mutex<Patience>,
+    has_responded: AtomicBool,
     uploads: Link,
     downloads: Link,
     /// The last error of a request that has failed repeatedly. It counts as long as that request holds it.
@@ -98,8 +84,21 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(store: Store, clock: SharedClock, patience: Patience) -> Requests {
-        Requests { store, clock, patience, uploads: Link::new(), downloads: Link::new(), trouble: Mutex::default() }
+    pub(crate) fn new(clients: Arc<Clients>, clock: SharedClock, patience: Patience) -> Requests {
+        Requests {
+            root: clients.current().root.clone(),
+            clients,
+            clock,
+            patience: Mutex::new(patience),
+            has_responded: AtomicBool::new(false),
+            uploads: Link::new(),
+            downloads: Link::new(),
+            trouble: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn set_patience(&self, patience: Patience) {
+        *self.patience.lock() = patience;
     }
 
     /// Returns the error of a request that has failed repeatedly, and has not succeeded since.
@@ -108,12 +107,12 @@ impl Requests {
     }
 
     fn path(&self, name: &str) -> Path {
-        name.split('/').fold(self.store.root.clone(), |path, part| path.join(part))
+        name.split('/').fold(self.root.clone(), |path, part| path.join(part))
     }
 
     /// Returns the name of an object inside the data dir.
     fn name(&self, path: &Path) -> String {
-        let parts = path.parts().skip(self.store.root.parts().count());
+        let parts = path.parts().skip(self.root.parts().count());
         parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
     }
 
@@ -122,35 +121,53 @@ impl Requests {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let limit = ATTEMPT + Duration::from_secs(len / SLOWEST_RATE);
-        let mut failures = 0;
+        let mut count = 0;
         let mut pause = PAUSES.0;
         let mut first_began = None;
         let mut _trouble = None;
         loop {
-            let permit = match link {
-                Some(link) => link.permits.acquire_many(link.weight(len)).await.ok(),
+            let transfer = match link {
+                Some(link) => Some(link.admit(len).await),
                 None => None,
             };
+            let store = self.store();
             let began = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
-                result = request() => result.map_err(|error| describe(&error)),
-                () = self.clock.sleep(limit) => Err(format!("the store has not answered within {} s", limit.as_secs())),
+                result = request() => result.map_err(|error| (Failure::of(&error), describe(&error))),
+                waited = self.time_out(transfer.as_ref(), len, began) => {
+                    Err((Failure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
+                }
             };
             let now = self.clock.monotonic();
-            link.inspect(|link| link.note(len, now - began));
-            drop(permit);
-            let error = match result {
+            if let Some(transfer) = transfer {
+                transfer.finish(began, now, result.is_ok());
+            }
+            if !matches!(result, Err((Failure::Unreachable, _))) {
+                self.has_responded.store(true, Ordering::Relaxed);
+            }
+            let (failure, error) = match result {
                 Ok(done) => return Ok(done),
-                Err(error) => Arc::new(error),
+                Err((failure, error)) => (failure, Arc::new(error)),
             };
-            failures += 1;
-            if let Some(cause) = self.patience.exhausted(failures, now - *first_began.get_or_insert(began), &error) {
+            if failure == Failure::Rejected {
+                self.clients.rejected(&store);
+            }
+            count += 1;
+            let elapsed = now - *first_began.get_or_insert(began);
+            let attempts =
+                Attempts { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
+            let patience = *self.patience.lock();
+            if let Some(cause) = patience.exhausted(attempts, &error) {
                 return Err(cause);
             }
-            tracing::debug!(url = self.store.url, %error, failures, "a request to the store is repeated");
-            if failures >= 2 {
+            tracing::debug!(url = store.url, %error, failures = count, "retrying a request to the object store");
+            if count >= 2 {
+                // A running broker reports this through its health checks.
+                if matches!(patience, Patience::Startup(_)) && failure != Failure::Rejected && self.trouble().is_none()
+                {
+                    tracing::warn!(url = store.url, %error, "the object store is unavailable: retrying");
+                }
                 *self.trouble.lock() = Arc::downgrade(&error);
                 _trouble = Some(error);
             }
@@ -159,14 +176,27 @@ impl Requests {
         }
     }
 
+    /// Waits until an attempt has timed out, and returns its duration.
+    async fn time_out(&self, transfer: Option<&Transfer<'_>>, len: u64, began: Duration) -> Duration {
+        self.clock.sleep(time_for(len)).await;
+        while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(began)) {
+            self.clock.sleep(RECHECK).await;
+        }
+        self.clock.monotonic() - began
+    }
+
+    fn store(&self) -> Arc<Store> {
+        self.clients.current()
+    }
+
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
         let part = LIMITS.chunk as usize;
         // In a folder, an upload in parts is visible before it is complete.
-        if bytes.len() <= part || self.store.is_folder() {
-            return self.store.objects().put(path, bytes.clone().into()).await.map(drop);
+        if bytes.len() <= part || self.store().is_folder() {
+            return self.store().objects().put(path, bytes.clone().into()).await.map(drop);
         }
         let parts = bytes.chunks(part).map(|part| PutPayload::from(bytes.slice_ref(part)));
-        self.store.upload(path, parts.collect(), |_| std::future::ready(())).await
+        self.store().upload(path, parts.collect(), |_| std::future::ready(())).await
     }
 }
 
@@ -183,7 +213,7 @@ fn describe(error: &Error) -> String {
 impl Objects for Requests {
     fn get(&self, object: Object, len: u64) -> Reply<'_, Option<Bytes>> {
         let get = move || async move {
-            match self.store.objects().get(&self.path(&object.to_string())).await {
+            match self.store().objects().get(&self.path(&object.to_string())).await {
                 Ok(found) => found.bytes().await.map(Some),
                 Err(Error::NotFound { .. }) => Ok(None),
                 Err(error) => Err(error),
@@ -203,7 +233,7 @@ impl Objects for Requests {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             let create = || async {
-                match self.store.objects().put_opts(&path, bytes.clone().into(), PutMode::Create.into()).await {
+                match self.store().objects().put_opts(&path, bytes.clone().into(), PutMode::Create.into()).await {
                     Ok(_) => Ok(true),
                     Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
                     Err(error) => Err(error),
@@ -216,7 +246,7 @@ impl Objects for Requests {
     fn list(&self, folder: &'static str) -> Reply<'_, Vec<(Object, u64)>> {
         Box::pin(async move {
             let path = self.path(folder);
-            let list = || self.store.objects().list(Some(&path)).try_collect::<Vec<_>>();
+            let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
             // The journal has one page, and its list is the first request of a start.
             let len = if folder == crate::names::JOURNAL { 0 } else { PAGES };
             let listed = self.repeat(None, len, list).await?;
@@ -226,10 +256,10 @@ impl Objects for Requests {
 
     fn is_empty(&self) -> Reply<'_, bool> {
         let list = || async {
-            let mut listed = self.store.objects().list(Some(&self.store.root));
+            let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
                 // The consoles of clouds create a folder as an empty object with its name.
-                if object.location != self.store.root {
+                if object.location != self.root {
                     return Ok(false);
                 }
             }
@@ -243,7 +273,7 @@ impl Objects for Requests {
             for page in objects.chunks(256) {
                 let delete = || async {
                     let paths: Vec<_> = page.iter().map(|object| Ok(self.path(&object.to_string()))).collect();
-                    let mut results = self.store.objects().delete_stream(stream::iter(paths).boxed());
+                    let mut results = self.store().objects().delete_stream(stream::iter(paths).boxed());
                     while let Some(result) = results.next().await {
                         match result {
                             Ok(_) | Err(Error::NotFound { .. }) => {}
@@ -264,16 +294,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_link_carries_one_chunk_at_a_time_and_a_fast_one_eight() {
-        let link = Link::new();
-        let at_once = || Link::PERMITS / link.weight(LIMITS.chunk);
-        assert_eq!(at_once(), 2);
-        link.note(LIMITS.chunk, Duration::from_secs(16));
-        assert_eq!(at_once(), 1);
-        // A small object says nothing about the rate.
-        link.note(100, Duration::from_millis(20));
-        assert_eq!(at_once(), 1);
-        (0..5).for_each(|_| link.note(LIMITS.chunk, Duration::from_millis(100)));
-        assert_eq!(at_once(), 8);
+    fn startup_outlasts_only_transient_failures_of_a_store_that_has_responded() {
+        let timeout = Duration::from_secs(100);
+        let is_retried = |failure, has_responded, seconds| {
+            let attempts = Attempts { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
+            Patience::Startup(timeout).exhausted(attempts, "error").is_none()
+        };
+        assert!(is_retried(Failure::Unavailable, true, 99));
+        assert!(is_retried(Failure::Unreachable, true, 99));
+        assert!(!is_retried(Failure::Unavailable, true, 100));
+        assert!(!is_retried(Failure::Unreachable, false, 10));
+        assert!(!is_retried(Failure::Rejected, true, 10));
     }
 }

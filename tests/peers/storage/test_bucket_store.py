@@ -117,8 +117,10 @@ def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed
 
 
 @pytest.mark.soak
-def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
-    values = [os.urandom(10_000) for _ in range(400 * TIMES)]
+@pytest.mark.parametrize(("size", "max_uploads"), [(MIB, 1), (10_000, 2)])
+def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, proxy: StoreProxy, url: str, size: int, max_uploads: int) -> None:
+    # However the rounds fall, a record of 1 MiB goes straight into a chunk. Smaller ones may pass through the journal.
+    values = [os.urandom(size) for _ in range(4 * MIB * TIMES // size)]
     writes: list[str] = []
 
     def note(method: str, path: str) -> Fault:
@@ -127,12 +129,14 @@ def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, 
         return Fault.NONE
 
     with sl.Cluster(url, object_store_options=keys(s3, proxy)) as cluster:
-        cluster.create_topic("rows", num_partitions=4)
+        cluster.create_topic("rows", num_partitions=4, max_message_bytes=2 * MIB)
         proxy.uplink = 1e6
         proxy.choose = note
-        assert not cluster.producer().send_table("rows", pa.table({"value": values}), value="value").failed
+        producer = cluster.producer(max_request_size=2 * MIB)
+        assert not producer.send_table("rows", pa.table({"value": values}), value="value").failed
         assert writes
         assert len(set(writes)) == len(writes)
+        assert proxy.uploaded < 1.1 * max_uploads * size * len(values)
         proxy.uplink = None
     stored = sl.open_log(url, **s3.options()).topic("rows").to_pyarrow()["value"]
     assert sorted(stored.to_pylist()) == sorted(values)

@@ -3,11 +3,13 @@
 //! | file | what it checks |
 //! |---|---|
 //! | `simulation` | the protocol, with several writers and readers on the store of `slow_store` |
+//! | `small_disk` | eviction, and files that are only partly cached |
 //! | `states` | that the store has a state that the files really had |
 //! | `traps` | single faults of the store and of its objects |
 
 mod simulation;
 mod slow_store;
+mod small_disk;
 mod states;
 mod traps;
 
@@ -49,6 +51,7 @@ impl Site {
             cache_bytes: u64::MAX,
             interval: Duration::ZERO,
             timeout: Duration::from_secs(100),
+            cancel: Default::default(),
         };
         Site { objects, faulty, options }
     }

@@ -33,7 +33,7 @@ fn in_fast_time<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) 
 }
 
 /// Counts the requests with this name from now on.
-fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
+pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     site.faulty.set(move |request, _| {
@@ -266,4 +266,28 @@ fn while_the_store_waits_a_copy_pauses_and_producers_are_refused_later() {
     assert!(!bucket.is_behind());
     let objects: Vec<_> = wait(site.objects.list(None).try_collect()).unwrap();
     assert_eq!(objects.iter().map(|object| object.size).max(), Some(8 * MIB as u64));
+}
+
+#[test]
+fn a_reader_distinguishes_a_removed_file_from_damage() {
+    let site = Site::new();
+    let writer = site.open();
+    store(&writer, "log", &vec![7; MIB]).unwrap();
+    let reader = site.reader();
+    writer.remove_file(&path("log")).unwrap();
+    writer.close_blocking().unwrap();
+    let error = content(reader.as_ref(), "log").unwrap_err().to_string();
+    assert!(error.contains("its broker removed log through retention"), "{error}");
+}
+
+#[test]
+fn a_cancelled_startup_claims_nothing() {
+    let site = Site::new();
+    let cancel = site.options.cancel.clone();
+    site.faulty.set(move |_, _| {
+        cancel.begin();
+        Fate::Hangs
+    });
+    assert_eq!(site.try_open().unwrap_err().cause, Cause::Closed);
+    assert!(site.names("writers").is_empty());
 }

@@ -1,0 +1,51 @@
+//! The clients of a data directory's store, one for each known set of credentials.
+//!
+//! A broker keeps its credentials for as long as they work, and tries the others only after a rejection. So neither a
+//! mistyped update nor expired credentials in the stored configs can stop a healthy broker.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use strandline_store::{Options, Store, StoreError};
+
+const MAX_CLIENTS: usize = 4;
+
+/// The clients; see the module.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    /// Never empty. The first is in use.
+    queue: Mutex<VecDeque<Arc<Store>>>,
+    last_offer: Mutex<Option<Options>>,
+}
+
+impl Clients {
+    pub(crate) fn new(store: Store) -> Clients {
+        Clients { queue: Mutex::new([Arc::new(store)].into()), last_offer: Mutex::default() }
+    }
+
+    pub(crate) fn current(&self) -> Arc<Store> {
+        self.queue.lock()[0].clone()
+    }
+
+    /// Makes the credentials in `options` the next ones to try.
+    pub(crate) fn offer(&self, options: Options) -> Result<(), StoreError> {
+        let mut last_offer = self.last_offer.lock();
+        if last_offer.as_ref() != Some(&options) {
+            let store = self.current().with_credentials(&options)?;
+            let mut queue = self.queue.lock();
+            queue.insert(1, Arc::new(store));
+            queue.truncate(MAX_CLIENTS);
+            *last_offer = Some(options);
+        }
+        Ok(())
+    }
+
+    /// Switches to the next client, unless a concurrent request has already done so.
+    pub(crate) fn rejected(&self, store: &Arc<Store>) {
+        let mut queue = self.queue.lock();
+        if Arc::ptr_eq(&queue[0], store) {
+            queue.rotate_left(1);
+        }
+    }
+}

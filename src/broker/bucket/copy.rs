@@ -1,0 +1,112 @@
+//! The local copy of a file, from some position to its end.
+//!
+//! ```text
+//! 0                  start                            end
+//! |-- only in chunks --|-- on the local disk ---------|
+//! ```
+//! `start` is always a chunk boundary. So a copy contains every byte that a round may still have to upload, and an append
+//! never has to download a chunk.
+
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use strandline_log::fs::{File, Kept, Map, OpenMode};
+
+use crate::cache::Cache;
+
+const COPY_BUFFER_BYTES: u64 = 1 << 20;
+
+/// A copy. Dropping it removes it from the disk; slices of its map stay valid.
+#[derive(Debug)]
+pub(crate) struct LocalCopy {
+    path: PathBuf,
+    /// The position in the original file of the first byte of [`LocalCopy::file`] and [`LocalCopy::map`].
+    pub(crate) start: u64,
+    len: u64,
+    /// They are closed while the file has no users.
+    file: Option<Arc<dyn File>>,
+    map: Option<Arc<dyn Map>>,
+    cache: Arc<Cache>,
+}
+
+impl LocalCopy {
+    pub(crate) fn create(cache: &Arc<Cache>, start: u64) -> io::Result<LocalCopy> {
+        let path = cache.dir.join(cache.copies.fetch_add(1, Relaxed).to_string());
+        let file = cache.fs.open(&path, OpenMode::Fresh)?;
+        Ok(LocalCopy { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
+    }
+
+    /// Returns the local file, open for reading and writing.
+    pub(crate) fn file(&mut self) -> io::Result<&Arc<dyn File>> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => {
+                let file = self.cache.fs.open(&self.path, OpenMode::Create)?;
+                if file.len()? < self.len {
+                    return Err(io::Error::new(
+                        io::ErrorKind::NotFound,
+                        format!("{} was removed", self.path.display()),
+                    ));
+                }
+                file
+            }
+        };
+        Ok(self.file.insert(file))
+    }
+
+    /// Returns a map that reaches at least to position `end` of the original file.
+    pub(crate) fn map(&mut self, end: u64) -> io::Result<&Arc<dyn Map>> {
+        let len = end.saturating_sub(self.start);
+        let map = match self.map.take().filter(|map| map.len() >= len) {
+            Some(map) => map,
+            None => self.file()?.map(len)?,
+        };
+        Ok(self.map.insert(map))
+    }
+
+    pub(crate) fn kept(&self) -> Option<Kept> {
+        self.map.as_ref()?.kept()
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.file = None;
+        self.map = None;
+    }
+
+    /// Records the length of the original file.
+    pub(crate) fn set_end(&mut self, end: u64) {
+        let len = end - self.start;
+        self.cache.bytes.fetch_add(len, Relaxed);
+        self.cache.bytes.fetch_sub(self.len, Relaxed);
+        self.len = len;
+    }
+
+    /// Copies the bytes that both have in common from another copy of the same file.
+    pub(crate) fn fill_from(&mut self, other: &mut LocalCopy) -> io::Result<()> {
+        let source = other.file()?.clone();
+        let target = self.file()?.clone();
+        let end = other.start + other.len;
+        for position in (self.start.max(other.start)..end).step_by(COPY_BUFFER_BYTES as usize) {
+            let mut buffer = vec![0; COPY_BUFFER_BYTES.min(end - position) as usize];
+            if source.read_at(position - other.start, &mut buffer)? < buffer.len() {
+                return Err(io::Error::other(format!("{} was truncated", other.path.display())));
+            }
+            target.write_at(position - self.start, &mut [IoSlice::new(&buffer)])?;
+        }
+        self.set_end(end);
+        Ok(())
+    }
+}
+
+impl Drop for LocalCopy {
+    fn drop(&mut self) {
+        self.set_end(self.start);
+        self.close();
+        if !self.cache.is_inherited() {
+            // It is removed with the directory at the latest.
+            let _ = self.cache.fs.remove_file(&self.path);
+        }
+    }
+}

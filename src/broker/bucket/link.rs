@@ -1,0 +1,148 @@
+//! Limits concurrent transfers in one direction, and decides when one has timed out.
+//!
+//! Concurrent transfers share the bandwidth, so none has a predictable duration. But a working link completes *some*
+//! transfer in the time that it needs for all bytes in flight. A transfer times out when that has not happened.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// How long a request may take, in addition to the time for its bytes.
+const LATENCY: Duration = Duration::from_secs(4);
+/// The lowest supported bandwidth, in bytes per second.
+pub(crate) const SLOWEST_RATE: u64 = 256 << 10;
+const PERMITS: u32 = 64;
+/// The bytes that may be in flight: at least, initially, and at most.
+const MIN_WINDOW: u64 = 8 << 20;
+const INITIAL_WINDOW: u64 = 16 << 20;
+const MAX_WINDOW: u64 = 64 << 20;
+/// A faster transfer widens the window.
+const FAST: Duration = Duration::from_secs(2);
+/// A slower transfer narrows it.
+const SLOW: Duration = Duration::from_secs(8);
+
+/// Returns how long the slowest supported link needs for this many bytes.
+pub(crate) fn time_for(bytes: u64) -> Duration {
+    LATENCY + Duration::from_secs(bytes / SLOWEST_RATE)
+}
+
+/// The uploads or the downloads of a data directory.
+#[derive(Debug)]
+pub(crate) struct Link {
+    permits: Semaphore,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    window: u64,
+    bytes_in_flight: u64,
+    last_completion: Duration,
+}
+
+impl Link {
+    pub(crate) fn new() -> Link {
+        let state = State { window: INITIAL_WINDOW, bytes_in_flight: 0, last_completion: Duration::ZERO };
+        Link { permits: Semaphore::new(PERMITS as usize), state: Mutex::new(state) }
+    }
+
+    /// Waits until the window has room for `len` bytes.
+    pub(crate) async fn admit(&self, len: u64) -> Transfer<'_> {
+        let permit = self.permits.acquire_many(self.weight(len)).await.ok();
+        self.state.lock().bytes_in_flight += len;
+        Transfer { link: self, len, _permit: permit }
+    }
+
+    fn weight(&self, len: u64) -> u32 {
+        let bytes_per_permit = self.state.lock().window / u64::from(PERMITS);
+        len.div_ceil(bytes_per_permit).min(PERMITS.into()) as u32
+    }
+}
+
+/// One transfer in flight.
+pub(crate) struct Transfer<'a> {
+    link: &'a Link,
+    len: u64,
+    _permit: Option<SemaphorePermit<'a>>,
+}
+
+impl Transfer<'_> {
+    /// Returns when it times out. The deadline moves as other transfers start and complete.
+    pub(crate) fn deadline(&self, began: Duration) -> Duration {
+        let state = self.link.state.lock();
+        let stalled_at = began.max(state.last_completion) + time_for(state.bytes_in_flight);
+        // Other traffic must not keep a hung request alive forever. Only a fast link exceeds the initial window.
+        stalled_at.min(began + time_for(self.len.max(INITIAL_WINDOW)))
+    }
+
+    /// Records its outcome, and adapts the window.
+    pub(crate) fn finish(self, began: Duration, now: Duration, has_succeeded: bool) {
+        let mut state = self.link.state.lock();
+        if has_succeeded {
+            state.last_completion = now;
+        }
+        // A small object says nothing about the bandwidth.
+        let is_large = self.len >= state.window / u64::from(PERMITS);
+        if now - began > SLOW {
+            state.window = MIN_WINDOW;
+        } else if has_succeeded && is_large && now - began < FAST {
+            state.window = MAX_WINDOW.min(2 * state.window);
+        }
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        self.link.state.lock().bytes_in_flight -= self.len;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::plan::LIMITS;
+
+    const START: Duration = Duration::ZERO;
+
+    fn admit(link: &Link, len: u64) -> Transfer<'_> {
+        link.admit(len).now_or_never().unwrap()
+    }
+
+    #[test]
+    fn a_slow_link_carries_one_chunk_at_a_time_and_a_fast_one_eight() {
+        let link = Link::new();
+        let concurrent_chunks = || PERMITS / link.weight(LIMITS.chunk);
+        let transfer = |len, millis| admit(&link, len).finish(START, Duration::from_millis(millis), true);
+        assert_eq!(concurrent_chunks(), 2);
+        transfer(LIMITS.chunk, 16_000);
+        assert_eq!(concurrent_chunks(), 1);
+        transfer(100, 20);
+        assert_eq!(concurrent_chunks(), 1);
+        (0..5).for_each(|_| transfer(LIMITS.chunk, 100));
+        assert_eq!(concurrent_chunks(), 8);
+    }
+
+    #[test]
+    fn transfers_that_share_the_slowest_link_do_not_time_out() {
+        for is_fair in [true, false] {
+            let link = Link::new();
+            let transfers: Vec<_> = (0..64).map(|_| admit(&link, SLOWEST_RATE)).collect();
+            for (transfer, position) in transfers.into_iter().zip(1..) {
+                let completion = Duration::from_secs(if is_fair { 64 } else { position });
+                assert!(completion < transfer.deadline(START));
+                transfer.finish(START, completion, true);
+            }
+        }
+    }
+
+    #[test]
+    fn a_hung_transfer_times_out_soon_after_the_others_complete() {
+        let link = Link::new();
+        let hung = admit(&link, 100);
+        admit(&link, LIMITS.chunk).finish(START, Duration::from_secs(1), true);
+        assert_eq!(hung.deadline(START), Duration::from_secs(5));
+    }
+}

@@ -1,0 +1,163 @@
+//! Downloads the part of a file that a read or a write needs: from the chunk that it touches to the end of the file.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use strandline_common::blocking::in_place;
+use strandline_log::fs::File;
+
+use crate::bucket::{READER_WAITS, Shared};
+use crate::cache::Inode;
+use crate::copy::LocalCopy;
+use crate::error::Cause;
+use crate::protocol::{self, Reading};
+use crate::table::Chunk;
+
+/// How many chunks of one file are requested concurrently.
+const CONCURRENT_CHUNKS: usize = 32;
+
+impl Shared {
+    /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
+    pub(crate) fn with_copy<T>(
+        self: &Arc<Self>,
+        inode: &Inode,
+        name: &str,
+        from: u64,
+        work: impl FnOnce(&mut LocalCopy) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut slot = inode.copy.lock();
+        if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
+            self.read_ahead(name);
+        }
+        let done = self.load(inode, name, from, &mut slot).and_then(work);
+        drop(slot);
+        inode.close_if_unused();
+        done.map_err(|error| self.cache_error(error))
+    }
+
+    /// Returns the copy in the locked `slot` of a file, after extending it back to position `from` if necessary.
+    pub(crate) fn load<'a>(
+        self: &Arc<Self>,
+        inode: &Inode,
+        name: &str,
+        from: u64,
+        slot: &'a mut Option<LocalCopy>,
+    ) -> io::Result<&'a mut LocalCopy> {
+        if let Some(Err(error)) = slot.as_mut().map(LocalCopy::file) {
+            // Some systems remove old files from the temporary directory.
+            if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
+                return Err(error);
+            }
+            *slot = None;
+        }
+        // A shorter copy stays in the slot until the download has succeeded, because it may contain unstored bytes.
+        let copy = match slot.take_if(|copy| copy.start <= from) {
+            Some(copy) => copy,
+            None => {
+                let downloaded = self.download(inode, name, from, slot.as_mut());
+                downloaded.inspect_err(|_| inode.is_cached.store(slot.is_some(), Relaxed))?
+            }
+        };
+        inode.is_cached.store(true, Relaxed);
+        inode.used_at.store(self.clock.monotonic().as_micros() as u64, Relaxed);
+        Ok(slot.insert(copy))
+    }
+
+    /// Creates a copy that includes position `from`. Only the bytes that the `shorter` copy lacks are downloaded.
+    fn download(
+        self: &Arc<Self>,
+        inode: &Inode,
+        name: &str,
+        from: u64,
+        shorter: Option<&mut LocalCopy>,
+    ) -> io::Result<LocalCopy> {
+        self.check_open()?;
+        if inode.len() == 0 {
+            return LocalCopy::create(&self.cache, 0);
+        }
+        let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
+            return Err(self.error(Cause::Superseded(name.to_owned())).into());
+        };
+        let missing_end = shorter.as_ref().map_or(stored.chunked, |copy| copy.start);
+        let mut missing = Vec::new();
+        let mut start = 0;
+        let mut chunk_end = 0;
+        for chunk in stored.chunks {
+            chunk_end += u64::from(chunk.len);
+            if chunk_end <= from {
+                start = chunk_end;
+            } else if chunk_end <= missing_end {
+                missing.push(chunk);
+            }
+        }
+        let mut copy = LocalCopy::create(&self.cache, start)?;
+        let file = copy.file()?.clone();
+        // The copy counts towards the cache before it takes up space.
+        copy.set_end(inode.len());
+        self.evict();
+        if !missing.is_empty() {
+            self.wait(self.clone().download_chunks(missing, file.clone(), name.to_owned()))??;
+        }
+        match shorter {
+            Some(shorter) => copy.fill_from(shorter)?,
+            None => file.write_at(stored.chunked - start, &mut [IoSlice::new(&stored.tail.concat())])?,
+        }
+        Ok(copy)
+    }
+
+    async fn download_chunks(self: Arc<Self>, chunks: Vec<Chunk>, file: Arc<dyn File>, name: String) -> io::Result<()> {
+        let mut downloads = Vec::with_capacity(chunks.len());
+        let mut position = 0;
+        for chunk in chunks {
+            downloads.push(self.download_chunk(chunk, position, file.as_ref(), &name));
+            position += u64::from(chunk.len);
+        }
+        stream::iter(downloads).buffer_unordered(CONCURRENT_CHUNKS).try_collect().await
+    }
+
+    async fn download_chunk(
+        self: &Arc<Self>,
+        chunk: Chunk,
+        position: u64,
+        file: &dyn File,
+        name: &str,
+    ) -> io::Result<()> {
+        let cause = match protocol::read_chunk(&self.brief, chunk, name).await {
+            Ok(bytes) => return in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)])),
+            Err(damage @ Cause::Damaged(_)) => match self.is_live(chunk).await {
+                Ok(true) => damage,
+                Ok(false) => Cause::Superseded(name.to_owned()),
+                Err(cause) => cause,
+            },
+            Err(cause) => cause,
+        };
+        Err(self.error(cause).into())
+    }
+
+    /// Returns whether the newest state refers to a chunk. Otherwise the broker was entitled to delete it.
+    async fn is_live(self: &Arc<Self>, chunk: Chunk) -> Result<bool, Cause> {
+        if self.is_writer.load(Relaxed) {
+            return Ok(self.table.lock().chunks().contains(&chunk.name));
+        }
+        let mut live = self.live_chunks.lock().await;
+        if live.as_ref().is_some_and(|live| !live.contains(&chunk.name)) {
+            return Ok(false);
+        }
+        match self.clone().read_state(READER_WAITS.0).await? {
+            Reading::Certain(table) | Reading::Uncertain(table, _) => {
+                Ok(live.insert(table.chunks()).contains(&chunk.name))
+            }
+            Reading::Absent => Err(Cause::Failed("it was deleted during the read".to_owned())),
+        }
+    }
+
+    /// Converts an error of the local disk. A missing copy must not look like a missing file.
+    fn cache_error(&self, error: io::Error) -> io::Error {
+        match error.kind() {
+            io::ErrorKind::NotFound => self.error(Cause::Cache(error.to_string())).into(),
+            _ => error,
+        }
+    }
+}
