@@ -13,17 +13,18 @@ use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, errors};
+use strandline_python_runtime::{Home, arg, errors, log};
 use strandline_python_source::temporary::TemporaryDir;
 use strandline_scan::find::{Groups, OFFSETS_TOPIC};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
+use strandline_scan::store::data_dir::DirTopic;
 use strandline_scan::{LogSource, Scan, ScanOptions, Source as _};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
 
 use crate::find::{Finished, NativeSearch};
-use crate::origin::{Location, Origin};
+use crate::origin::{Location, Origin, dir_topic};
 use crate::scan::ScanArguments;
 use crate::scannable;
 use crate::store_logs::StoreLocation;
@@ -239,17 +240,20 @@ impl DataDir {
                 return Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Store(source, place.clone())) });
             }
         };
-        let Some((source, notes)) = runtime::outside(py, || LogSource::in_dir(dir, name)).map_err(errors::storage)?
-        else {
+        let Some(source) = dir_topic(py, dir, &place, name)? else {
             let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
             let sentence = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
         };
+        // `sql` and `find` never show the topic object that carries the notes.
+        for note in source.notes() {
+            log::now(py, log::Level::Warning, note)?;
+        }
         let source = match unpacked {
             Some(folder) => source.keeping(folder),
             None => source,
         };
-        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, dir.clone(), place)) })
+        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, dir.clone(), place)) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
@@ -275,8 +279,7 @@ impl DataDir {
 
 /// The logs of a topic.
 enum TopicLogs {
-    /// With what is left out, and the data dir.
-    Dir(LogSource, Vec<String>, ReadOnlyDir, Location),
+    Dir(DirTopic, ReadOnlyDir, Location),
     Store(StoreSource, StoreLocation),
 }
 
@@ -303,14 +306,14 @@ pub struct DataDirTopic {
 impl DataDirTopic {
     fn source(&self) -> PyResult<SharedSource> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(source, ..) => Arc::new(source.clone()),
+            TopicLogs::Dir(logs, ..) => logs.source(),
             TopicLogs::Store(source, _) => Arc::new(source.clone()),
         })
     }
 
     fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(source, _, dir, place) => (Origin::Logs(source, dir, place), source.topic()),
+            TopicLogs::Dir(logs, dir, place) => (Origin::Logs(logs, dir, place), logs.name()),
             TopicLogs::Store(source, place) => (Origin::Store(source, place), source.topic()),
         })
     }
@@ -352,16 +355,16 @@ impl DataDirTopic {
     #[getter]
     fn size(&self) -> PyResult<u64> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(source, ..) => source.partitions().values().map(|local| local.reader.size()).sum(),
+            TopicLogs::Dir(logs, ..) => logs.size(),
             TopicLogs::Store(source, _) => source.partitions().values().map(|state| state.bytes()).sum(),
         })
     }
 
-    /// Descriptions of any damaged data that was skipped. Empty if the logs are intact.
+    /// What scans omit: damaged data, records behind an open transaction, and records tiered to another store.
     #[getter]
     fn notes(&self) -> PyResult<Vec<String>> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(_, notes, ..) => notes.clone(),
+            TopicLogs::Dir(logs, ..) => logs.notes().cloned().collect(),
             TopicLogs::Store(..) => Vec::new(),
         })
     }
@@ -370,7 +373,11 @@ impl DataDirTopic {
         let partitions = counted(self.ranges()?.len(), "partition");
         let records = grouped(self.record_count(py)?);
         let size = bytes(i64::try_from(self.size()?).unwrap_or(i64::MAX));
-        let damage = if self.notes()?.is_empty() { "" } else { ", damaged: see its notes" };
+        let damage = match self.inner.get()? {
+            TopicLogs::Dir(logs, ..) if !logs.damage.is_empty() => ", damaged: see its notes",
+            TopicLogs::Dir(logs, ..) if !logs.omissions.is_empty() => ", incomplete: see its notes",
+            _ => "",
+        };
         let place = match self.inner.get()? {
             TopicLogs::Dir(..) => "a data dir",
             TopicLogs::Store(..) => "an object store",

@@ -13,6 +13,7 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::formats::Catalog;
 use strandline_scan::store::StoreSource;
+use strandline_scan::store::data_dir::DirTopic;
 use strandline_scan::{Binary, Form, LogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
@@ -22,7 +23,7 @@ pub enum Origin<'a> {
     /// On the brokers of a cluster.
     Cluster(&'a Arc<Source>),
     /// In the logs of this data dir, which another process finds at this location.
-    Logs(&'a LogSource, &'a ReadOnlyDir, &'a Location),
+    Logs(&'a DirTopic, &'a ReadOnlyDir, &'a Location),
     /// In this object store.
     Store(&'a StoreSource, &'a StoreLocation),
 }
@@ -91,6 +92,17 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
             Err(PyValueError::new_err(sentence))
         }
     }
+}
+
+/// Opens a topic in the data directory at `place`; `None` if it has no such topic.
+pub(crate) fn dir_topic(py: Python<'_>, dir: &ReadOnlyDir, place: &Location, name: &str) -> PyResult<Option<DirTopic>> {
+    let options = match place {
+        Location::Store(store) => store.options.clone().into_iter().collect(),
+        Location::Cluster { .. } | Location::DataDir(_) => strandline_store::Options::default(),
+    };
+    let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
+    let opening = move || DirTopic::open(&dir, &name, &options, &handle);
+    runtime::join(py, &mut runtime::apart(opening)?)?.map_err(errors::storage)
 }
 
 /// Returns the schemas in a data dir, for the values or keys of its topics.

@@ -23,8 +23,8 @@ use strandline_python_source::Source;
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::{
-    Column, Decoding, FetchSource, FieldPath, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Selection,
-    Shape, Times, ValueSchemas,
+    Column, Decoding, FetchSource, FieldPath, Form, PartitionRange, Scan, ScanError, ScanParts, Selection, Shape,
+    Times, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -179,11 +179,11 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> Py
 }
 
 fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDir, place: Location, topic: &str) -> PyResult<Opened<'py>> {
-    let Some((source, _)) = runtime::outside(py, || LogSource::in_dir(&dir, topic)).map_err(errors::storage)? else {
+    let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
         let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
     };
-    Ok((place, Arc::new(source), Box::new(move |form| origin::schemas(py, &dir, form))))
+    Ok((place, logs.source(), Box::new(move |form| origin::schemas(py, &dir, form))))
 }
 
 fn arrow(error: ArrowError) -> PyErr {

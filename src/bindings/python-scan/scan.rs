@@ -291,7 +291,7 @@ fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
 pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
     let source = match origin {
         Origin::Cluster(source) => source,
-        Origin::Logs(source, ..) => return Ok(Arc::new((*source).clone())),
+        Origin::Logs(logs, ..) => return Ok(logs.source()),
         Origin::Store(source, _) => return Ok(Arc::new((*source).clone())),
     };
     if let Some(opening) = source.log_source(topic) {

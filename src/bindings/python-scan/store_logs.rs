@@ -46,7 +46,8 @@ impl StoreLocation {
             let options = place.options.into_iter().collect();
             StoredTopics::list(&place.url, &options, place.cluster_id.as_deref()).await
         };
-        runtime::wait(py, listing)?.map_err(error)
+        let listed = runtime::wait(py, listing)?;
+        listed.map_err(|cause| error(if self.cluster_id.is_none() { cause.without_data_dir() } else { cause }))
     }
 }
 
@@ -67,7 +68,9 @@ fn error(error: TopicsError) -> PyErr {
     let sentence = error.to_string();
     match error {
         TopicsError::Read { .. } => PyOSError::new_err(sentence),
-        TopicsError::Open(_) | TopicsError::Empty(_) | TopicsError::Cluster { .. } => PyValueError::new_err(sentence),
+        TopicsError::Open(_) | TopicsError::Empty(_) | TopicsError::NoData(_) | TopicsError::Cluster { .. } => {
+            PyValueError::new_err(sentence)
+        }
     }
 }
 

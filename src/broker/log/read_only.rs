@@ -49,6 +49,8 @@ pub struct ReadOnlyDir {
 pub struct FoundLog {
     /// The reader of the log.
     pub reader: LogReader,
+    /// The checkpointed log start offset. In a tiered log it may precede the first local segment.
+    pub saved_start: Offset,
     /// What was checked, and what is left out.
     pub report: RecoveryReport,
 }
@@ -81,7 +83,8 @@ impl ReadOnlyDir {
         ReadOnlyDir { note, ..self }
     }
 
-    fn fs(&self) -> &dyn FileSystem {
+    /// Returns its file system, which rejects writes.
+    pub fn fs(&self) -> &dyn FileSystem {
         self.handles.fs().as_ref()
     }
 
@@ -199,7 +202,11 @@ impl Looking<'_> {
         };
         let shared =
             Shared { view: RwLock::new(view), aborted: RwLock::new(producers.aborted), readers: Arc::default() };
-        Ok(FoundLog { reader: LogReader { shared: Arc::new(shared) }, report: self.report })
+        Ok(FoundLog {
+            reader: LogReader { shared: Arc::new(shared) },
+            saved_start: self.log_start,
+            report: self.report,
+        })
     }
 
     fn note(&mut self, text: String) {

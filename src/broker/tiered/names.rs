@@ -4,6 +4,9 @@ use std::fmt;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
+/// The file in a data directory that lists the state folders which its broker has seen in the store.
+pub const STORE_CHECKPOINT: &str = "object-store-checkpoint";
+
 /// A partition's folder in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionName {

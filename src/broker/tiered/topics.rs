@@ -40,6 +40,12 @@ pub enum TopicsError {
     /// The store has no remote segments.
     #[error("{0} has no remote segments of topics")]
     Empty(String),
+    /// The URL contains neither a data directory nor remote segments.
+    #[error(
+        "{0} is not a data directory and has no remote segments: check the URL for typos. It must match the broker's \
+         log.dirs or object.store.url exactly"
+    )]
+    NoData(String),
     /// The store has several clusters, or not this one.
     #[error("{url} has segments of these clusters: {}; name one of them by its id, with --cluster-id or cluster_id=", .known.join(", "))]
     Cluster {
@@ -56,6 +62,17 @@ pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
     let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
     let has_topics = |cluster: Entry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
     !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
+}
+
+impl TopicsError {
+    /// Adapts the error for a caller that has already looked for a data directory at the URL.
+    #[must_use]
+    pub fn without_data_dir(self) -> TopicsError {
+        match self {
+            TopicsError::Empty(url) => TopicsError::NoData(url),
+            other => other,
+        }
+    }
 }
 
 /// A topic in a store.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_log::{LogReader, ReadError, ReadOnlyDir, StorageError};
+use strandline_log::{FoundLog, LogReader, ReadError, ReadOnlyDir, StorageError};
 
 use super::ScanError;
 
@@ -123,15 +123,20 @@ impl LogSource {
     /// # Errors
     /// The errors of [`ReadOnlyDir::open_topic`].
     pub fn in_dir(dir: &ReadOnlyDir, topic: &str) -> Result<Option<(LogSource, Vec<String>)>, StorageError> {
+        Ok(LogSource::of_logs(topic, dir.open_topic(topic)?))
+    }
+
+    /// Like [`LogSource::in_dir`], for logs that are already open.
+    pub(crate) fn of_logs(topic: &str, logs: BTreeMap<i32, FoundLog>) -> Option<(LogSource, Vec<String>)> {
         let mut notes = Vec::new();
         let mut partitions = BTreeMap::new();
-        for (partition, found) in dir.open_topic(topic)? {
+        for (partition, found) in logs {
             let name = TopicPartition::new(topic, partition);
             notes.extend(found.report.notes.iter().map(|note| format!("{name}: {note}")));
             let end = found.reader.log_end_offset();
             partitions.insert(partition, LocalPartition { reader: found.reader, end });
         }
-        Ok((!partitions.is_empty()).then(|| (LogSource::new(topic, partitions), notes)))
+        (!partitions.is_empty()).then(|| (LogSource::new(topic, partitions), notes))
     }
 
     /// Returns its logs, by partition.

@@ -19,6 +19,7 @@ use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_scan::find::{Finder, Found, Groups, LIMIT, OFFSETS_TOPIC};
 use strandline_scan::scan::Position;
+use strandline_scan::store::data_dir::DirTopic;
 use strandline_scan::{FetchSource, LogSource, ScanError};
 use strandline_store::Options;
 
@@ -132,9 +133,9 @@ impl Find {
         let catalog = scan::catalog_in(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
-            let (source, notes) = LogSource::in_dir(&dir, &name)?.ok_or_else(missing)?;
-            notes.iter().for_each(|note| eprintln!("strandline: {note}"));
-            finder.add(Arc::new(source), &catalog, positions.clone())?;
+            let topic = DirTopic::open(&dir, &name, &Options::default(), &connector.runtime)?.ok_or_else(missing)?;
+            topic.notes().for_each(|note| eprintln!("strandline: {note}"));
+            finder.add(topic.source(), &catalog, positions.clone())?;
         }
         let stop = stop_signal(connector)?;
         let searched = search(&mut finder, connector, &stop);

@@ -55,6 +55,17 @@ impl StoreArgs {
         Ok(strandline_bucket::read_dir(url, store_options(&self.options)?)?)
     }
 
+    /// Returns the options of the store.
+    pub(super) fn options(&self) -> Result<Options, Failure> {
+        store_options(&self.options)
+    }
+
+    /// Like [`StoreArgs::list`], after [`StoreArgs::data_dir`] has found nothing.
+    pub(super) async fn list_for_scan(&self, url: &str) -> Result<StoredTopics, Failure> {
+        let listed = StoredTopics::list(url, &self.options()?, self.cluster_id.as_deref()).await;
+        Ok(listed.map_err(|error| if self.cluster_id.is_none() { error.without_data_dir() } else { error })?)
+    }
+
     /// Lists the topics in the store at `url`.
     pub(super) async fn list(&self, url: &str) -> Result<StoredTopics, Failure> {
         Ok(StoredTopics::list(url, &store_options(&self.options)?, self.cluster_id.as_deref()).await?)

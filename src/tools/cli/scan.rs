@@ -27,6 +27,7 @@ use strandline_scan::scan::{BATCH_ROWS, Position};
 use strandline_scan::schema::{Inferred, OnError};
 use strandline_scan::source::SharedSource;
 use strandline_scan::store::StoreSource;
+use strandline_scan::store::data_dir::DirTopic;
 use strandline_scan::{
     Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, Shape, ValueSchemas,
 };
@@ -164,7 +165,9 @@ impl ScanTopic {
         };
         if let Some(opened) = opened {
             let schemas = self.schemas(|form| in_dir(&opened, form))?;
-            return self.write(self.topic_in(&opened)?, options, schemas, &catalog_in(&opened));
+            return connect::run_outside(|connector| {
+                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened))
+            });
         }
         if let Some(url) = url {
             return connect::run_outside(|connector| {
@@ -175,7 +178,7 @@ impl ScanTopic {
                     )),
                 })?;
                 let stored = connector.runtime.block_on(async {
-                    let topics = self.store.list(url).await?;
+                    let topics = self.store.list_for_scan(url).await?;
                     let topic = topics.topic(&self.topic).await?;
                     let missing = || Failure::Sentence(format!("topic {} has no segments in {url}", self.topic));
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
@@ -232,13 +235,13 @@ impl ScanTopic {
     }
 
     /// Opens the topic in a data dir.
-    fn topic_in(&self, dir: &ReadOnlyDir) -> Result<SharedSource, Failure> {
-        let Some((source, notes)) = LogSource::in_dir(dir, &self.topic)? else {
+    fn topic_in(&self, dir: &ReadOnlyDir, connector: &Connector) -> Result<SharedSource, Failure> {
+        let Some(topic) = DirTopic::open(dir, &self.topic, &self.store.options()?, &connector.runtime)? else {
             let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
             return Err(Failure::Sentence(sentence));
         };
-        notes.iter().for_each(|note| eprintln!("strandline: {note}"));
-        Ok(Arc::new(source))
+        topic.notes().for_each(|note| eprintln!("strandline: {note}"));
+        Ok(topic.source())
     }
 
     fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {

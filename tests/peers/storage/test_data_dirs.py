@@ -138,7 +138,9 @@ def test_a_data_dir_of_kafka_is_read_like_its_broker(end: str, kept: Kept) -> No
             # The log start offset is checkpointed once a minute, so a killed broker may forget it.
             continue
         topic = data.topic(name)
-        assert (name, topic.notes) == (name, [])
+        has_open_transaction = topic.scan().ranges != topic.scan(isolation_level="read_uncommitted").ranges
+        assert bool(topic.notes) == has_open_transaction, name
+        assert all("behind an open transaction" in note for note in topic.notes), name
         assert tables(topic) == given, name
     assert "closed cleanly" in repr(data)
     assert ("not closed cleanly" in repr(data)) == (end == "killed")

@@ -50,7 +50,7 @@ fn read(reader: &LogReader) -> Vec<(Offset, String)> {
 
 /// Compares the read-only log with the one that recovery opens from the same disk.
 fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bool {
-    let Some(FoundLog { reader, report }) = look(&image()) else { return false };
+    let Some(FoundLog { reader, report, .. }) = look(&image()) else { return false };
     let shared: SharedFs = Arc::new(image());
     let (log, recovered) = open(&shared, config);
     let (here, there) = (read(&reader), read(&log.reader()));

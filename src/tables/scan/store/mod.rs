@@ -6,9 +6,11 @@
 //! The calls block, so they must not be made on the runtime's own threads.
 
 mod cursor;
+pub mod data_dir;
 pub mod joined;
 #[cfg(test)]
 mod tests;
+mod tiered;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -1,0 +1,174 @@
+//! Opens a topic in a data directory without a broker: every record that can be reached, and a note for the rest.
+//!
+//! A data directory in an object store keeps its remote segments under `URL/store` by default. Any other location is only
+//! in the broker's properties, so those segments are reported as omitted.
+//!
+//! The calls block, so they must not be made on the runtime's own threads.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_log::fs::read_file;
+use strandline_log::{FoundLog, ReadOnlyDir, StorageError, partition_metadata};
+use strandline_store::{Options, Store, folder_of};
+use strandline_tiered::names::STORE_CHECKPOINT;
+use strandline_tiered::{Files, PartitionName};
+use tokio::runtime::Handle;
+
+use super::StoreSource;
+use super::tiered::{RemotePart, TieredSource};
+use crate::LogSource;
+use crate::source::SharedSource;
+
+const CONCURRENT_STATES: usize = 16;
+const MAX_CHECKPOINT_BYTES: usize = 256 << 20;
+
+/// A topic in a data directory.
+#[derive(Debug)]
+pub struct DirTopic {
+    source: TieredSource,
+    /// A note for each damaged part.
+    pub damage: Vec<String>,
+    /// A note for each range of intact records that a scan does not return.
+    pub omissions: Vec<String>,
+}
+
+/// The offsets between a partition's log start and its first local segment. They were either tiered or deleted.
+struct Gap {
+    name: PartitionName,
+    offsets: Range<Offset>,
+}
+
+impl DirTopic {
+    /// Opens a topic; `None` if the directory has no log for it. `options` apply if the directory is in an object store.
+    ///
+    /// # Errors
+    /// The directory or its object store cannot be read.
+    pub fn open(
+        dir: &ReadOnlyDir,
+        topic: &str,
+        options: &Options,
+        runtime: &Handle,
+    ) -> Result<Option<DirTopic>, StorageError> {
+        let logs = dir.open_topic(topic)?;
+        let gaps = gaps(dir, topic, &logs)?;
+        let Some((local, damage)) = LogSource::of_logs(topic, logs) else { return Ok(None) };
+        let remote = remote_parts(dir, &gaps, options, runtime).map_err(StorageError::io("reading", dir.root()))?;
+        let mut omissions = unreachable_records(dir, &gaps, &remote)?;
+        for (partition, log) in local.partitions() {
+            let stable = log.reader.last_stable_below(log.end);
+            if stable < log.end {
+                omissions.push(format!(
+                    "{topic}-{partition}: offsets {stable} to {} are behind an open transaction, so read_committed scans \
+                     omit them until a broker commits or aborts it",
+                    log.end - 1
+                ));
+            }
+        }
+        Ok(Some(DirTopic { source: TieredSource { local, remote }, damage, omissions }))
+    }
+
+    /// Keeps a temporary directory until the last scan of the topic is dropped.
+    #[must_use]
+    pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> DirTopic {
+        self.source.local = self.source.local.keeping(files);
+        self
+    }
+
+    /// Returns its name.
+    pub fn name(&self) -> &str {
+        crate::Source::topic(&self.source)
+    }
+
+    /// Returns its records.
+    pub fn source(&self) -> SharedSource {
+        Arc::new(self.source.clone())
+    }
+
+    /// Returns the size of its segments in bytes. A segment that is both local and remote counts once.
+    pub fn size(&self) -> u64 {
+        let local: u64 = self.source.local.partitions().values().map(|log| log.reader.size()).sum();
+        local + self.source.remote.values().map(RemotePart::size).sum::<u64>()
+    }
+
+    /// Returns the notes about damage and omissions.
+    pub fn notes(&self) -> impl Iterator<Item = &String> {
+        self.damage.iter().chain(&self.omissions)
+    }
+}
+
+fn gaps(dir: &ReadOnlyDir, topic: &str, logs: &BTreeMap<i32, FoundLog>) -> Result<Vec<Gap>, StorageError> {
+    let mut gaps = Vec::new();
+    let Some(meta) = dir.meta() else { return Ok(gaps) };
+    for (&partition, log) in logs {
+        let offsets = log.saved_start..log.reader.log_start_offset();
+        let path = dir.root().join(TopicPartition::new(topic, partition).to_string());
+        if !offsets.is_empty()
+            && let Some(topic_id) = partition_metadata::read(dir.fs(), &path)?
+        {
+            let name =
+                PartitionName { cluster_id: meta.cluster_id.clone(), topic: topic.to_owned(), topic_id, partition };
+            gaps.push(Gap { name, offsets });
+        }
+    }
+    Ok(gaps)
+}
+
+/// Returns the remote segments under `URL/store` for each gap that they close.
+fn remote_parts(
+    dir: &ReadOnlyDir,
+    gaps: &[Gap],
+    options: &Options,
+    runtime: &Handle,
+) -> io::Result<BTreeMap<i32, RemotePart>> {
+    let mut parts = BTreeMap::new();
+    if gaps.is_empty() || dir.fs().remote().is_none() {
+        return Ok(parts);
+    }
+    let url = format!("{}/store", dir.root().display());
+    // Opening the store would create its directory.
+    if folder_of(&url).is_some_and(|folder| !folder.exists()) {
+        return Ok(parts);
+    }
+    let files = Files::new(Store::open(&url, options).map_err(io::Error::other)?);
+    let reads = stream::iter(gaps).map(|gap| files.newest_state(&gap.name)).buffered(CONCURRENT_STATES);
+    let states: Vec<_> = runtime.block_on(reads.try_collect()).map_err(io::Error::other)?;
+    for (Gap { name, offsets }, state) in gaps.iter().zip(states) {
+        let Some((_, state)) = state.filter(|(_, state)| state.reach() >= offsets.end) else { continue };
+        let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
+        let states = BTreeMap::from([(name.partition, state)]);
+        let store = StoreSource::new(files.clone(), runtime.clone(), &name.topic, name.topic_id, states);
+        parts.insert(name.partition, RemotePart { name: name.clone(), offsets, store });
+    }
+    Ok(parts)
+}
+
+/// Returns a note for each gap in a tiered partition whose remote segments were not found.
+fn unreachable_records(
+    dir: &ReadOnlyDir,
+    gaps: &[Gap],
+    found: &BTreeMap<i32, RemotePart>,
+) -> Result<Vec<String>, StorageError> {
+    let mut notes = Vec::new();
+    if gaps.len() == found.len() {
+        return Ok(notes);
+    }
+    let path = dir.root().join(STORE_CHECKPOINT);
+    let checkpoint = read_file(dir.fs(), &path, MAX_CHECKPOINT_BYTES).map_err(StorageError::io("reading", &path))?;
+    let checkpoint = String::from_utf8_lossy(checkpoint.as_deref().unwrap_or_default());
+    for Gap { name, offsets } in gaps {
+        if !found.contains_key(&name.partition) && checkpoint.contains(&name.states()) {
+            notes.push(format!(
+                "{}-{}: offsets {} to {} are omitted, because they are in tiered storage outside this data directory: open \
+                 the broker's object.store.url to read them",
+                name.topic, name.partition, offsets.start, offsets.end - 1
+            ));
+        }
+    }
+    Ok(notes)
+}

@@ -1,0 +1,119 @@
+//! A scan source that joins the remote segments of a topic with its logs in a data directory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_tiered::PartitionName;
+
+use super::StoreSource;
+use crate::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
+use crate::{LogSource, ScanError};
+
+/// The source; see the module.
+#[derive(Debug, Clone)]
+pub(super) struct TieredSource {
+    pub(super) local: LogSource,
+    pub(super) remote: BTreeMap<i32, RemotePart>,
+}
+
+/// The records of a partition that precede its first local segment.
+#[derive(Debug, Clone)]
+pub(super) struct RemotePart {
+    pub(super) name: PartitionName,
+    pub(super) offsets: Range<Offset>,
+    pub(super) store: StoreSource,
+}
+
+impl RemotePart {
+    pub(super) fn size(&self) -> u64 {
+        let segments = self.store.partitions.values().flat_map(|state| &state.segments);
+        let needed = segments.filter(|segment| segment.start < self.offsets.end && segment.end > self.offsets.start);
+        needed.map(|segment| segment.bytes).sum()
+    }
+
+    /// Determines why the segment that contains offset `from` is missing: retention, topic deletion, or damage.
+    fn explain(&self, error: ScanError, from: Offset) -> ScanError {
+        let ScanError::Removed { partition } = error else { return error };
+        let StoreSource { files, runtime, .. } = &self.store;
+        match runtime.block_on(files.newest_state(&self.name)) {
+            Ok(Some((_, state))) if state.log_start > from => {
+                ScanError::Gone { partition, from, log_start: state.log_start }
+            }
+            Ok(Some((_, state))) if !state.segments.is_empty() => ScanError::Store(format!(
+                "{} is damaged, because a remote segment of {partition} at or after offset {from} is missing: check that \
+                 no lifecycle rule expires objects here",
+                files.url()
+            )),
+            Ok(_) => ScanError::Removed { partition },
+            Err(error) => self.store.failed(self.name.partition, &error),
+        }
+    }
+}
+
+impl Source for TieredSource {
+    fn topic(&self) -> &str {
+        self.local.topic()
+    }
+
+    fn is_local(&self) -> bool {
+        self.remote.is_empty()
+    }
+
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {
+        let mut ranges = self.local.bounds(read_committed)?;
+        for range in &mut ranges {
+            if let Some(part) = self.remote.get(&range.partition) {
+                range.start = part.offsets.start;
+            }
+        }
+        Ok(ranges)
+    }
+
+    fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
+        let mut offsets = self.local.offsets_for_time(partitions, timestamp)?;
+        for part in partitions.iter().filter_map(|partition| self.remote.get(partition)) {
+            let found = part.store.offsets_for_time(&[part.name.partition], timestamp);
+            for (partition, offset) in found.map_err(|error| part.explain(error, part.offsets.start))? {
+                if offset < part.offsets.end {
+                    offsets.insert(partition, offset.max(part.offsets.start));
+                }
+            }
+        }
+        Ok(offsets)
+    }
+
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+        let Some(part) = self.remote.get(&range.partition).filter(|part| part.offsets.contains(&range.start)) else {
+            return self.local.open(range, read_committed);
+        };
+        let boundary = part.offsets.end.min(range.end);
+        Ok(Box::new(TieredCursor {
+            part: part.clone(),
+            next_offset: range.start,
+            remote: Some(part.store.open(PartitionRange { end: boundary, ..range }, read_committed)?),
+            local: self.local.open(PartitionRange { start: boundary, ..range }, read_committed)?,
+        }))
+    }
+}
+
+/// Reads the remote part of a partition, and then the local part. Both are split at the same segment boundary.
+struct TieredCursor {
+    part: RemotePart,
+    next_offset: Offset,
+    remote: Option<Box<dyn Cursor>>,
+    local: Box<dyn Cursor>,
+}
+
+impl Cursor for TieredCursor {
+    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+        if let Some(remote) = &mut self.remote
+            && let Some(chunk) = remote.next().map_err(|error| self.part.explain(error, self.next_offset))?
+        {
+            self.next_offset = last_batch_end(&chunk.batches).unwrap_or(self.next_offset);
+            return Ok(Some(chunk));
+        }
+        self.remote = None;
+        self.local.next()
+    }
+}
