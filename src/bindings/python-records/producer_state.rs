@@ -109,6 +109,10 @@ impl Inner {
 }
 
 impl Close for Inner {
+    fn set_cause(&self, cause: &str) {
+        self.sender().set_close_cause(cause);
+    }
+
     fn close(self: Arc<Self>, within: Duration) -> Closing {
         Box::pin(async move {
             self.end(within).await;

@@ -31,6 +31,9 @@ pub trait Close: Send + Sync {
         Ok(None)
     }
 
+    /// Records that it is about to be closed because its cluster has failed.
+    fn set_cause(&self, _cause: &str) {}
+
     /// Closes it, in about the given time; a second call does nothing.
     fn close(self: Arc<Self>, within: Duration) -> Closing;
 
@@ -222,6 +225,12 @@ impl Registry {
     pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         open.into_iter().filter_map(|it| it.begin_close(py, ending).transpose()).collect()
+    }
+
+    /// Tells all objects why their cluster has failed.
+    pub fn set_cause(&self, cause: &str) {
+        let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        open.iter().for_each(|object| object.set_cause(cause));
     }
 
     /// Closes all objects, clients first; an object that is not closed in time is left as it is.

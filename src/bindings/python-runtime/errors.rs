@@ -87,7 +87,14 @@ fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
         ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
         ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
         ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
+        ClientError::ClusterFailed(_) => cluster_failed(sentence),
     }
+}
+
+/// Creates the exception for a cluster that has lost its data directory. It is not retriable: no later call can succeed.
+pub fn cluster_failed(sentence: String) -> PyErr {
+    let error = coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence);
+    Python::attach(|py| error.value(py).setattr("retriable", false)).err().unwrap_or(error)
 }
 
 /// Converts an error of a schema registry.

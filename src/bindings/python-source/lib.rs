@@ -283,6 +283,12 @@ impl Source {
         self.clients.begin_close(py, ending)
     }
 
+    /// Closes all clients immediately, because the cluster has failed. Pending sends fail with `cause`.
+    pub async fn fail(&self, cause: &str) {
+        self.clients.set_cause(cause);
+        self.close(Duration::ZERO).await;
+    }
+
     /// Closes all registered clients, and the connections of the admin client.
     pub async fn close(&self, within: Duration) {
         self.clients.close(within).await;

@@ -142,6 +142,9 @@ pub enum ClientError {
     /// A record failed only because of another record, whose error this wraps.
     #[error("another record in the same batch or transaction was rejected: {0}")]
     Collateral(Arc<ClientError>),
+    /// The producer was closed because its cluster has failed permanently, for this reason.
+    #[error("the producer is closed, because {0}")]
+    ClusterFailed(Arc<str>),
 }
 
 /// A result of the client modules.

@@ -175,24 +175,20 @@ impl Cluster {
             return Err(errors::closed("cluster"));
         }
         match brokers.local.failure() {
-            Some(sentence) => Err(lost(sentence)),
+            Some(sentence) => Err(errors::cluster_failed(sentence)),
             None => Ok(source),
         }
     }
-}
-
-/// Returns the exception of a cluster that has lost its data dir. No later call can succeed, so jobs do not repeat it.
-fn lost(sentence: String) -> PyErr {
-    let error = errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence);
-    Python::attach(|py| error.value(py).setattr("retriable", false)).err().unwrap_or(error)
 }
 
 /// Closes the clients of a cluster if it loses its data dir, because they would wait for its broker for ever.
 fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<Source>) -> PyResult<()> {
     let (failed, source) = (local.failed(), Arc::downgrade(source));
     runtime::handle()?.spawn(async move {
-        if let Some(source) = failed.await.and_then(|_| source.upgrade()) {
-            source.close(Duration::ZERO).await;
+        if let Some(cause) = failed.await
+            && let Some(source) = source.upgrade()
+        {
+            source.fail(&cause).await;
         }
     });
     Ok(())

@@ -4,12 +4,13 @@
 //! once. Memory is counted by batch: `batch.size` is reserved when a batch is created and released when it is done.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::shutdown::Shutdown;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::TopicView;
 use strandline_protocol::ErrorCode;
@@ -22,7 +23,6 @@ use super::delivery::{BatchDelivery, Delivery};
 use super::failures::Failures;
 use super::partition_queue::{PartitionQueue, Ratio, Waiting};
 use super::partitioner::{Sticky, draw, partition_of_key};
-use super::transaction::Transaction;
 use crate::ClientError;
 
 /// Why a record was not accepted.
@@ -55,6 +55,10 @@ pub struct Accumulator {
     /// If this is not 0, the time for which a quota keeps the client still does not count for `delivery.timeout.ms`.
     patient: AtomicUsize,
     pub(crate) closed: AtomicBool,
+    /// Why the producer is closed, if its cluster has failed.
+    pub(crate) close_cause: OnceLock<Arc<str>>,
+    /// Begins when the producer has shut down, so that no send keeps waiting for metadata.
+    pub(crate) stopped: Shutdown,
     /// Every batch that is not done; a flush waits for them.
     incomplete: Mutex<HashMap<usize, Arc<BatchDelivery>>>,
     pub(super) failures: Mutex<Failures>,
@@ -100,6 +104,8 @@ impl Accumulator {
             hurry: AtomicUsize::new(0),
             patient: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+            close_cause: OnceLock::new(),
+            stopped: Shutdown::new(),
             incomplete: Mutex::default(),
             failures: Mutex::default(),
             transactions,
@@ -122,9 +128,15 @@ impl Accumulator {
         self.topics.read().get(topic).cloned()
     }
 
+    /// Returns the error for records and calls that fail because the producer is closed.
+    #[cold]
+    pub(crate) fn closed_error(&self) -> ClientError {
+        self.close_cause.get().cloned().map_or(ClientError::Closed("producer"), ClientError::ClusterFailed)
+    }
+
     fn unknown(&self) -> Refused {
         match self.closed.load(Ordering::Acquire) {
-            true => Refused::Never(ClientError::Closed("producer")),
+            true => Refused::Never(self.closed_error()),
             false => Refused::Topic,
         }
     }
@@ -141,7 +153,7 @@ impl Accumulator {
         taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
     ) -> Result<T, Refused> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(Refused::Never(ClientError::Closed("producer")));
+            return Err(Refused::Never(self.closed_error()));
         }
         if let Some(transactions) = &self.transactions {
             transactions.check_accepts().map_err(Refused::Never)?;
@@ -287,9 +299,11 @@ impl Accumulator {
     pub(crate) fn shut_down(&self) {
         // First, so that nothing is committed without these batches.
         if let Some(transactions) = &self.transactions {
-            transactions.pass(Transaction::shut_down);
+            transactions.pass(|transaction| transaction.shut_down(self.closed_error()));
         }
-        let error = ClientError::Closed("producer");
+        self.stopped.begin();
+        self.memory.freed.notify_waiters();
+        let error = self.closed_error();
         let incomplete = std::mem::take(&mut *self.incomplete.lock());
         for batch in incomplete.into_values() {
             self.note_failed(batch.clone());

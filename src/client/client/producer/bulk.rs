@@ -224,7 +224,7 @@ impl<'a> Bulk<'a> {
                         Err(refused) => refused,
                     };
                 }
-                Refused::Never(error @ ClientError::Closed(_)) => return Err(error),
+                Refused::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => return Err(error),
                 Refused::Never(error) => {
                     self.refuse(number, error);
                     return Ok(true);

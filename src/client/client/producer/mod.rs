@@ -225,7 +225,12 @@ impl Producer {
     /// # Errors
     /// The errors of [`Network::topic`].
     pub async fn partitions(&self, topic: &str, within: Duration) -> Result<Arc<TopicView>> {
-        let topic = self.network.topic(&topic.into(), true, within).await?;
+        let name = topic.into();
+        let topic = tokio::select! {
+            biased;
+            topic = self.network.topic(&name, true, within) => topic?,
+            () = self.accumulator.stopped.begun() => return Err(self.accumulator.closed_error()),
+        };
         self.accumulator.set_partitions(&topic.name, topic.id, topic.partitions.len());
         Ok(topic)
     }
@@ -257,7 +262,7 @@ impl Producer {
         }
         self.accumulator.wake.notify_one();
         // The sender sets all results, also when it ends.
-        let result = result.await.unwrap_or(Err(ClientError::Closed("producer")));
+        let result = result.await.unwrap_or_else(|_| Err(self.accumulator.closed_error()));
         result.map_err(|error| error.because(self.network.trouble()))
     }
 
@@ -363,6 +368,11 @@ impl Producer {
     /// Locks the failures that have not been logged yet, so that the caller can report them early.
     pub fn failures(&self) -> MutexGuard<'_, Failures> {
         self.accumulator.failures.lock()
+    }
+
+    /// Records why the cluster has failed. After [`Producer::close`], pending and later sends fail with this cause.
+    pub fn set_close_cause(&self, cause: &str) {
+        self.accumulator.close_cause.get_or_init(|| cause.into());
     }
 
     /// Accepts no more records, sends the accepted ones for up to `timeout`, and fails the rest.

@@ -151,7 +151,7 @@ impl RecordQueue {
             };
             let result = tokio::select! {
                 result = self.producer.send_by(&record, held.deadline) => result,
-                _ = ended.wait_for(|ended| *ended) => Err(ClientError::Closed("producer")),
+                _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
             };
             self.lines.lock().bytes -= held.size();
             (held.taken)(result.unwrap_or_else(|error| self.producer.failed(&topic, held.partition, error)));

@@ -381,8 +381,7 @@ impl Transaction {
     }
 
     /// Ends all calls, because the producer is closed.
-    pub(crate) fn shut_down(&mut self) {
-        let closed = ClientError::Closed("producer");
+    pub(crate) fn shut_down(&mut self, closed: ClientError) {
         self.fail(closed.clone());
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(closed.clone()));
