@@ -58,6 +58,7 @@ mod shares;
 mod start;
 mod store_checkpoint;
 mod tables;
+mod takeover;
 mod telemetry;
 #[doc(hidden)]
 pub mod tiered;
@@ -142,6 +143,8 @@ pub struct Broker {
     release: AdvertisedRelease,
     telemetry: Arc<Telemetry>,
     connections: AtomicU64,
+    /// Whether [`Broker::drain`] was called.
+    is_drained: AtomicBool,
 }
 
 impl Broker {

@@ -335,6 +335,7 @@ impl Publisher {
                 warn_of_refused(&refused);
                 values.without_effect().for_each(|notice| tracing::info!("{notice}"));
                 self.other_brokers.follow(&values);
+                remote_store::offer_credentials(&self.node, &values);
                 if let Some(store) = &self.object_store {
                     remote_store::configure(store, &values);
                 }

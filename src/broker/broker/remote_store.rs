@@ -6,6 +6,8 @@
 use strandline_config::{Values, broker as key};
 use strandline_store::{self as store, Options, Store, StoreError};
 
+use crate::Node;
+
 /// Opens the store, if there is one. `values` are the `properties` with the dynamic configs applied on top.
 ///
 /// # Errors
@@ -31,6 +33,15 @@ pub(super) fn check(values: &Values) -> Result<(), String> {
 pub(super) fn configure(store: &Store, values: &Values) {
     if let Err(error) = options(values).and_then(|options| store.set_options(&options)) {
         tracing::error!(error = sentence(&error), "the object store keeps its earlier options");
+    }
+}
+
+/// Lets a data directory in an object store fall back to the credentials in the dynamic configs.
+pub(super) fn offer_credentials(node: &Node, values: &Values) {
+    let is_dynamic = values.get(key::OBJECT_STORE_OPTIONS) != node.properties.get(key::OBJECT_STORE_OPTIONS);
+    let Some(bucket) = node.bucket.as_ref().filter(|_| is_dynamic) else { return };
+    if let Err(error) = options(values).and_then(|options| bucket.offer_credentials(options)) {
+        tracing::warn!(error = sentence(&error), "the data directory cannot use the updated credentials");
     }
 }
 

@@ -1,12 +1,12 @@
 //! Starting a broker from its data dir, and stopping it.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use strandline_bucket::{Bucket, BucketError, BucketOptions};
+use futures_util::future::{BoxFuture, OptionFuture};
+use strandline_bucket::{Bucket, BucketError};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
@@ -50,7 +50,7 @@ use super::shares::SharePartitions;
 use super::tables::{BrokerHandle, TableProvider};
 use super::telemetry::Telemetry;
 use super::tiered::{self, RemoteSegments};
-use super::{Broker, Node, active_controller, disk, remote_store};
+use super::{Broker, Node, active_controller, disk, remote_store, takeover};
 
 /// How many files and maps of logs stay open at most.
 const MAX_OPEN_FILES: usize = 512;
@@ -60,6 +60,8 @@ const LONG: Duration = Duration::from_secs(5);
 /// partitions, a stop takes at most 55 seconds.
 const ENDING_TASKS: Duration = Duration::from_secs(10);
 const CLOSING: Duration = Duration::from_secs(45);
+/// How long the last broker of a cluster writes pending output, in place of the handover.
+const DRAINING: Duration = Duration::from_secs(10);
 
 /// The options for starting a broker.
 #[derive(Debug, Clone)]
@@ -125,17 +127,17 @@ impl Broker {
     pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
         Box::pin(async move {
             let Some(url) = bucket::url(&options.properties) else { return Broker::open_in(options, None).await };
-            let BrokerOptions { properties, file_system, socket_clock, .. } = options.clone();
-            let opening = blocking(move || {
-                let options = BucketOptions::of(&url, &properties, file_system, socket_clock);
-                Ok(Bucket::open(options.map_err(|error| OpenError::Unsupported(error.to_string()))?)?)
-            });
-            let bucket = opening.await?;
+            let (cancel, _cancel_on_drop) = Shutdown::scoped();
+            let claiming = options.clone();
+            let bucket = blocking(move || takeover::claim(&url, &claiming, cancel)).await?;
             let options = BrokerOptions { file_system: bucket.clone(), durable: true, ..options };
-            Broker::open_in(options, Some(bucket.clone())).await.map_err(|error| {
+            let broker = Broker::open_in(options, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
                 bucket.failure().map_or(error, OpenError::Bucket)
-            })
+            })?;
+            bucket.finish_startup();
+            remote_store::offer_credentials(&broker.node, &broker.node.values());
+            Ok(broker)
         })
     }
 
@@ -322,6 +324,7 @@ impl Broker {
                     release: AdvertisedRelease::default(),
                     telemetry,
                     connections: AtomicU64::new(0),
+                    is_drained: false.into(),
                 }
             });
             replication::start(&broker.partitions, &broker.to_controller, &broker.other_brokers);
@@ -372,8 +375,34 @@ impl Broker {
         })
     }
 
+    /// Commits Iceberg tables and uploads closed segments ahead of a shutdown, because a short-lived cluster may never reach
+    /// their intervals. Only the first call has an effect.
+    pub fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if !self.metadata.has_joined() || self.is_drained.swap(true, Ordering::Relaxed) {
+                return;
+            }
+            let tables = OptionFuture::from(self.tables.clone().map(|tables| tables.drain()));
+            let segments = self.partitions.remote_segments.as_ref();
+            let segments = OptionFuture::from(segments.map(|segments| segments.drain(&self.partitions)));
+            tokio::select! {
+                biased;
+                () = self.node.shutdown.begun() => {}
+                _ = futures_util::future::join(tables, segments) => {}
+                () = self.node.socket_clock.sleep(DRAINING) => tracing::warn!(
+                    node = self.node.id,
+                    "Iceberg commits or segment uploads did not finish within {DRAINING:?}: they resume after a restart"
+                ),
+            }
+        })
+    }
+
     fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
         Box::pin(async move {
+            // Otherwise the next leaders write the output.
+            if self.metadata.read(|image| image.live_brokers().all(|broker| broker.id == self.node.id)) {
+                self.drain().await;
+            }
             if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
                 self.lifecycle.hand_over().await;
             }
@@ -450,10 +479,7 @@ impl Opening {
         file_system: Arc<dyn FileSystem>,
     ) -> Result<(LogDir, MetaProperties), OpenError> {
         let Opening { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
-        let [dir] = dirs else {
-            let sentence = format!("log.dirs has {} folders: it must have exactly one", dirs.len());
-            return Err(OpenError::Unsupported(sentence));
-        };
+        let dir = only_data_dir(dirs).map_err(OpenError::Unsupported)?;
         let handles = Handles::of_process(file_system, MAX_OPEN_FILES).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
@@ -486,6 +512,14 @@ impl Opening {
             );
         }
         Ok((dir, meta))
+    }
+}
+
+/// Returns the only entry of `log.dirs`.
+pub(super) fn only_data_dir(dirs: &[String]) -> Result<&str, String> {
+    match dirs {
+        [dir] => Ok(dir),
+        _ => Err(format!("log.dirs has {} folders: it must have exactly one", dirs.len())),
     }
 }
 

@@ -22,11 +22,11 @@ use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
 use strandline_store::Store;
+use strandline_tiered::names::STORE_CHECKPOINT;
 use strandline_tiered::{Files, StoreError};
 
 use crate::metadata::ClusterMetadata;
 
-const FILE: &str = "object-store-checkpoint";
 const MAX_LEN: usize = 256 << 20;
 
 /// The checkpoint; see the module.
@@ -82,7 +82,7 @@ fn number_of(object: &str) -> Option<u64> {
 impl StoreCheckpoint {
     /// Reads the file in the log dir `root`.
     pub(crate) fn read(fs: SharedFs, root: &Path, store: Store, metadata: Arc<ClusterMetadata>) -> StoreCheckpoint {
-        let (path, mut seen) = (root.join(FILE), Seen::default());
+        let (path, mut seen) = (root.join(STORE_CHECKPOINT), Seen::default());
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None

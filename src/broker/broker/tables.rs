@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_common::principal::Principal;
 use strandline_config::Values;
@@ -29,6 +30,9 @@ use crate::{Node, StoreCheckpoint};
 pub trait TableService: Any + Debug + Send + Sync {
     /// Starts its tasks, which end with the broker.
     fn start(self: Arc<Self>);
+
+    /// Commits the records that the tables lack, and then stops committing.
+    fn drain(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
     /// Returns the lag of a topic's table in milliseconds; `None` if this broker does not commit it.
     fn lag_ms(&self, topic: Uuid) -> Option<i64>;

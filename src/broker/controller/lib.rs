@@ -44,6 +44,7 @@ mod network;
 mod options;
 #[cfg(debug_assertions)]
 mod reading;
+mod replay;
 mod revival;
 pub mod sessions;
 mod snapshot;
@@ -95,6 +96,7 @@ pub use founding::{format_dir, has_lost_metadata, read_metadata, write_metadata}
 pub use leadership::Leadership;
 pub use membership::{QuorumView, ReplicaView};
 pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};
+pub use replay::replay_metadata;
 pub use state_machine::Applied;
 pub use types::Voter;
 

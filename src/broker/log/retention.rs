@@ -163,6 +163,23 @@ impl Log {
         }
     }
 
+    /// Deletes the records before `offset` if it lies inside the first segment, and that segment has expired. The segment
+    /// is closed, so that later appends cannot keep its bytes from being removed. Returns whether records were deleted.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn expire_before(&mut self, offset: Offset, now: Timestamp) -> Result<bool, StorageError> {
+        let end = self.segments.get(1).map_or(self.log_end, |next| next.base_offset());
+        let is_inside = self.log_start < offset && offset < end;
+        if !is_inside || self.config.tiered.is_some() || !self.is_expired(&self.segments[0], now)? {
+            return Ok(false);
+        }
+        if self.segments.len() == 1 {
+            self.roll(now)?;
+        }
+        Ok(self.delete_records(offset))
+    }
+
     /// Returns whether the first segment can be removed whatever its age, because its records were deleted or the log
     /// is too large. The last segment is only removed by age.
     fn may_go(&self, segment: &Segment, end: Offset, excess: u64) -> bool {

@@ -47,6 +47,9 @@ pub enum WriteError {
     /// The disk of this broker, or of a replica that acks=all needs, has no room.
     #[error("the disk of {0} is full: delete topics, or enlarge it")]
     DiskFull(String),
+    /// The log dir is in an object store, and the local disk has no room for records that wait to be stored.
+    #[error("the disk that holds bucket.cache.dir is full: free up space, or move the cache to a larger disk")]
+    CacheFull,
     /// The log dir is in an object store, and too many bytes wait to be stored.
     #[error("the object store with the data dir is unreachable, or slower than the producers")]
     StoreBehind,
@@ -64,7 +67,9 @@ impl WriteError {
             WriteError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
             WriteError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,
             WriteError::Stopping { .. } => return ErrorCode::OFFSET_NOT_AVAILABLE,
-            WriteError::DiskFull(_) | WriteError::StoreBehind => return ErrorCode::KAFKA_STORAGE_ERROR,
+            WriteError::DiskFull(_) | WriteError::CacheFull | WriteError::StoreBehind => {
+                return ErrorCode::KAFKA_STORAGE_ERROR;
+            }
             WriteError::Log(error) => error,
         };
         match error {

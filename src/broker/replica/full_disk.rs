@@ -46,6 +46,9 @@ impl Partition {
             return Ok(());
         }
         if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
+            if self.is_in_bucket() {
+                return Err(WriteError::CacheFull);
+            }
             return Err(WriteError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
         }
         if self.is_in_bucket() && self.shared_state.remote().is_some_and(Remote::is_behind) {

@@ -298,13 +298,34 @@ impl ReplicaManager {
 
     /// Removes old segments of the open logs.
     pub fn enforce_retention(&self, now: Timestamp) {
+        self.enforce_retention_below(now, Partition::high_watermark);
+    }
+
+    /// Like [`ReplicaManager::enforce_retention`], but keeps every record that was appended since startup.
+    pub fn enforce_retention_on_earlier_runs(&self, now: Timestamp) {
+        let limit = |partition: &Partition| partition.high_watermark().min(partition.initial_end);
+        self.enforce_retention_below(now, limit);
+        for partition in self.all_open() {
+            let offset = limit(&partition).min(self.removable(&partition));
+            match partition.with_log(|log| log.expire_before(offset, now)) {
+                Ok(false) => {}
+                Ok(true) => {
+                    tracing::info!(partition = %partition.id(), offset, "deleted records older than retention.ms");
+                    self.shared_state.note_log_start();
+                }
+                Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not apply retention"),
+            }
+        }
+    }
+
+    fn enforce_retention_below(&self, now: Timestamp, limit: fn(&Partition) -> Offset) {
         let saved_starts = self.save_tiered_starts().unwrap_or_else(|error| {
             tracing::warn!(%error, "could not write a checkpoint");
             Offsets::new()
         });
         for partition in self.all_open() {
             let limits = strandline_log::RetentionLimits {
-                high_watermark: partition.high_watermark(),
+                high_watermark: limit(&partition),
                 expirable_to: self.removable(&partition),
                 saved_start: saved_starts.get(partition.id()).copied().unwrap_or(0),
             };

@@ -83,6 +83,8 @@ pub struct Partition {
     pub(super) high_watermark: AtomicI64,
     /// How far the log is in the object store ([`stored`](super::stored)).
     pub(super) stored_end: AtomicI64,
+    /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
+    pub(super) initial_end: Offset,
     min_in_sync_replicas: AtomicI32,
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
@@ -108,6 +110,7 @@ impl Partition {
         let known = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
         let stored_end = if shared_state.remote().is_some() { log.log_end_offset() } else { ON_DISK };
         let partition = Partition {
+            initial_end: log.log_end_offset(),
             id: spec.id.clone(),
             topic_id: spec.topic_id,
             local: spec.local,

@@ -35,11 +35,13 @@ mod upkeep;
 mod values;
 
 use std::any::Any;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_broker::{BrokerHandle, Node, TableProvider, TableService};
 use strandline_common::clock::Turn;
@@ -54,7 +56,7 @@ use strandline_metrics::samples::Samples;
 use strandline_metrics::table::Metric;
 use strandline_network::Network;
 use strandline_store::{self as store, Options, Store};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use committer::{Heir, TopicTables, open_table};
 use fill::Values as ValueColumns;
@@ -89,6 +91,10 @@ pub struct Tables {
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
     progress: Mutex<holding::Progress>,
+    /// Begins when each table should make its last commit.
+    draining: Shutdown,
+    /// Notified when a table leaves `running`.
+    finished: Notify,
     /// One for each table that may be written at the same time.
     slots: Semaphore,
 }
@@ -143,6 +149,8 @@ impl Tables {
             network: OnceLock::new(),
             running: Mutex::default(),
             progress: Mutex::default(),
+            draining: Shutdown::new(),
+            finished: Notify::new(),
             // Clients come first.
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
@@ -195,6 +203,16 @@ impl Tables {
         self.running.lock().insert(id, (topic.to_owned(), now));
     }
 
+    /// Starts a task for each table that this broker commits, unless it already has one.
+    fn start_committers(self: &Arc<Tables>) {
+        for led in self.led() {
+            if let Entry::Vacant(entry) = self.running.lock().entry(led.id) {
+                entry.insert((led.name.clone(), self.node.clock.now()));
+                self.node.shutdown.spawn(self.clone().keep(led.name, led.id, self.node.clock.busy()));
+            }
+        }
+    }
+
     /// Commits a table until another broker leads its topic, or it is no table any more.
     async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: Turn) {
         let mut table = None;
@@ -202,6 +220,7 @@ impl Tables {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
             let Some(led) = led else { break };
             let began = self.node.clock.now();
+            let is_last = self.draining.has_begun();
             // The store may not respond for minutes. The next committer deletes what this one leaves.
             let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
             let next = match advanced {
@@ -218,14 +237,19 @@ impl Tables {
                     RETRY.min(led.lag)
                 }
             };
+            if is_last {
+                break;
+            }
             let next = self.node.clock.turn(next);
             drop(turn);
             turn = tokio::select! {
+                () = self.draining.begun() => self.node.clock.busy(),
                 turn = next => turn,
                 () = self.node.shutdown.begun() => return,
             };
         }
         self.running.lock().remove(&id);
+        self.finished.notify_waiters();
         drop(turn);
     }
 
@@ -304,14 +328,8 @@ impl TableService for Tables {
             if !tables.broker.until_joined().await {
                 return;
             }
-            loop {
-                for led in tables.led() {
-                    if !tables.running.lock().contains_key(&led.id) {
-                        tables.note_current(&led.name, led.id, tables.node.clock.now());
-                        let turn = tables.node.clock.busy();
-                        tables.node.shutdown.spawn(tables.clone().keep(led.name, led.id, turn));
-                    }
-                }
+            while !tables.draining.has_begun() {
+                tables.start_committers();
                 let next = tables.node.clock.turn(LOOK);
                 drop(turn);
                 turn = tokio::select! {
@@ -320,6 +338,23 @@ impl TableService for Tables {
                 };
             }
         });
+    }
+
+    fn drain(self: Arc<Tables>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.store.is_none() {
+                return;
+            }
+            self.draining.begin();
+            self.start_committers();
+            loop {
+                let finished = self.finished.notified();
+                if self.running.lock().is_empty() {
+                    return;
+                }
+                finished.await;
+            }
+        })
     }
 
     fn lag_ms(&self, id: Uuid) -> Option<i64> {

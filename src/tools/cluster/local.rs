@@ -525,6 +525,12 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::Stop`] of one of them; all others have stopped too.
     pub async fn stop_all(&self) -> Result<(), LocalError> {
+        // A table is read from all leaders, so it must be committed before the first broker stops.
+        if self.members.iter().all(|member| member.state().is_up()) {
+            let brokers = self.running();
+            let draining: Vec<_> = brokers.iter().map(|broker| broker.drain()).collect();
+            futures_util::future::join_all(draining).await;
+        }
         let stopping = self.members.iter().map(|member| async move {
             let _turn = member.turn.lock().await;
             member.runner.resume();

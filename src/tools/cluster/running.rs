@@ -240,7 +240,12 @@ impl BoundBroker {
     ) -> Result<RunningBroker, StartError> {
         let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
         let here = controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
-        let broker = Broker::open(BrokerOptions {
+        // Checked first, because opening a data directory in an object store stops its current broker.
+        let endpoints = match clients.is_empty() {
+            true => Vec::new(),
+            false => advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?,
+        };
+        let opening = Broker::open(BrokerOptions {
             properties: properties.clone(),
             clock: settings.clock.clone(),
             socket_clock: settings.socket_clock.clone(),
@@ -253,13 +258,16 @@ impl BoundBroker {
             voters,
             tables: Some(strandline_iceberg_sink::PROVIDER),
             object_store: None,
-        })
-        .await?;
+        });
+        let mut stopped = std::pin::pin!(stopped);
+        let broker = tokio::select! {
+            broker = opening => broker?,
+            // An object store may be unavailable for minutes.
+            () = &mut stopped, if settings.is_in_bucket() => return Err(StartError::Stopped),
+        };
         let address = address(&clients, &controllers);
         let http_address = http.as_ref().map(HttpServer::address);
         if let Some(http) = http {
-            // An invalid `advertised.listeners` ends the start below.
-            let endpoints = advertised_endpoints(&properties, &clients).unwrap_or_default();
             http.start(&broker, &settings, &clients, &endpoints);
         }
         if let Some(controllers) = controllers {
@@ -270,7 +278,6 @@ impl BoundBroker {
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
             return Ok(RunningBroker::of(broker, (address, http_address), advertised));
         }
-        let endpoints = advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?;
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let joined = tokio::select! {
             joined = broker.join(endpoints) => joined.map_err(StartError::Join),

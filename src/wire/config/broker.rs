@@ -304,6 +304,8 @@ keys! {
 
     /// How often the broker checks for segments to delete.
     LOG_RETENTION_CHECK_INTERVAL_MS: Ms = "log.retention.check.interval.ms", (5 * MINUTE), AtLeast(1), Medium, Honoured;
+    /// Delay before the first retention check, which deletes only records from earlier runs of the broker.
+    LOG_INITIAL_TASK_DELAY_MS: Ms = "log.initial.task.delay.ms", (30 * SECOND), AtLeast(0), Low, Honoured;
     /// How often the recovery points are written.
     LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS: IntMs = "log.flush.offset.checkpoint.interval.ms", (MINUTE), AtLeast(0), High, Honoured;
     /// How often the log start offsets are written.

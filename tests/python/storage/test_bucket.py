@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Any, Literal
 
+import confluent_kafka as ck
 import polars as pl
 import pytest
 from pyiceberg.catalog import load_catalog
@@ -94,8 +95,9 @@ def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "p
     late = first.producer()
     late.send("orders", b"also kept").result()
     with sl.Cluster(url) as second:
-        with pytest.raises(sl.KafkaError, match="closed"):
+        with pytest.raises(KafkaStorageError, match=TAKEN_OVER) as raised:
             late.send("orders", b"too late").result()
+        assert not raised.value.retriable
         until("the first has ended", lambda: first.brokers[0].state == "died")
         with pytest.raises(KafkaStorageError, match=TAKEN_OVER) as raised:
             first.topics()
@@ -243,3 +245,97 @@ def test_an_idle_broker_writes_nothing(url: str, store: Path) -> None:
     *_, last = sorted((store / "journal").iterdir())
     assert len(list((store / "journal").iterdir())) <= before + 2
     assert last.stat().st_size < 4096
+
+
+def last_round(store: Path) -> int:
+    return max(int(path.stem.partition("-")[2]) for path in (store / "journal").iterdir())
+
+
+def test_pipelined_produces_and_commits_share_rounds_in_order(url: str, store: Path) -> None:
+    records = [b"%d" % number for number in range(2000)]
+    with sl.Cluster(url) as cluster:
+        cluster.create_topic("orders")
+        config: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap_servers}
+        producer = ck.Producer({**config, "batch.num.messages": 1})
+        for record in records:
+            producer.produce("orders", record)
+        assert producer.flush(60) == 0
+        assert values(cluster, "orders") == records
+        consumer = ck.Consumer({**config, "group.id": "shop"})
+        consumer.commit(offsets=[ck.TopicPartition("orders", 0, 0)], asynchronous=False)
+        before = last_round(store)
+        for offset in range(1, 501):
+            consumer.commit(offsets=[ck.TopicPartition("orders", 0, offset)])
+        consumer.commit(offsets=[ck.TopicPartition("orders", 0, 501)], asynchronous=False)
+        assert consumer.committed([ck.TopicPartition("orders", 0)], 60)[0].offset == 501
+        consumer.close()
+        assert last_round(store) - before < 250
+
+
+def test_invalid_settings_do_not_stop_the_running_broker(url: str, store: Path) -> None:
+    valid: dict[str, Any] = {"remote_log_storage_system_enable": True}
+    mistakes: list[tuple[dict[str, Any], str]] = [
+        ({"node_id": 7}, "node.id"),
+        ({"remote_log_storage_system_enable": False}, "orders is tiered"),
+        ({"object_store_url": "ftp://typo"}, "object.store.url"),
+        ({"advertised_listeners": "PLAINTEXT://0.0.0.0:1"}, "advertised.listeners"),
+        ({"iceberg_catalog_client_options": "typo"}, "iceberg.catalog.client.options"),
+    ]
+    with sl.Cluster(url, **valid) as cluster:
+        cluster.create_topic("orders", remote_storage_enable=True)
+        for mistake, expected in mistakes:
+            with pytest.raises(sl.KafkaError, match=expected):
+                sl.Cluster(url, **(valid | mistake))
+        assert len(list((store / "writers").iterdir())) == 1
+        assert cluster.producer().send("orders", "tea").result().offset == 0
+
+
+def write_tiered(data_dir: str | Path, **config: Any) -> list[bytes]:
+    """Write seven records, of which the first six end up only in tiered storage."""
+    records = [b"record %d." % number + b"x" * 300_000 for number in range(7)]
+    with sl.Cluster(data_dir, clock="manual", remote_log_storage_system_enable=True, **config) as cluster:
+        topic = cluster.create_topic("orders", remote_storage_enable=True, local_retention_bytes=1, segment_bytes=MIB)
+        send(cluster, "orders", *records)
+        cluster.clock.advance("1m")
+        cluster.clock.advance("10m")
+        assert topic.local_size < MIB // 2
+        cluster.admin().delete_records({sl.TopicPartition("orders", 0): 1})
+    return records
+
+
+def test_a_reader_includes_tiered_records(url: str, store: Path) -> None:
+    records = write_tiered(url)[1:]
+    topic = sl.open_log(url).topic("orders")
+    assert topic.notes == []
+    assert topic.size // 300_000 == 7
+    for scan in (topic.scan(), topic.scan("1h"), pickle.loads(pickle.dumps(topic.scan()))):
+        assert scan.to_pyarrow()["value"].to_pylist() == records
+    for command in (["scan", "orders"], ["find", "record 2."]):
+        done = subprocess.run([strandline_binary(), *command, "--data-dir", url], capture_output=True, check=True)
+        assert b"record 2." in done.stdout
+    min(store.glob("store/*/orders-*/0/0*")).unlink()
+    with pytest.raises((OSError, sl.KafkaError), match="is damaged, because a remote segment of orders-0"):
+        topic.to_pyarrow()
+
+
+@pytest.mark.parametrize("in_bucket", [False, True])
+def test_a_reader_reports_tiered_records_in_another_store(
+    url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, in_bucket: bool
+) -> None:
+    data_dir = url if in_bucket else tmp_path / "data"
+    records = write_tiered(data_dir, object_store_url=str(tmp_path / "remote"))
+    assert sl.open_log(data_dir).sql("SELECT count(*) FROM orders").fetchall() == [(1,)]
+    assert "orders-0: offsets 1 to 5 are omitted" in caplog.text
+    assert values(sl.open_log(tmp_path / "remote"), "orders") == records[1:6]
+
+
+def test_a_reader_reports_an_open_transaction_and_a_mistyped_url(url: str) -> None:
+    with sl.Cluster(url) as cluster, cluster.producer(transactional_id="job") as producer, producer.transaction():
+        producer.send("orders", "open").result()
+        send(cluster, "orders", b"behind it")
+        topic = sl.open_log(url).topic("orders")
+    (note,) = topic.notes
+    assert note.startswith("orders-0: offsets 0 to 1 are behind an open transaction")
+    assert repr(topic).endswith("incomplete: see its notes")
+    with pytest.raises(ValueError, match="check the URL for typos"):
+        sl.open_log(url + "/journal")

@@ -43,6 +43,13 @@ impl<'a> Resource<'a> {
     }
 }
 
+/// Parses `super.users`.
+pub(crate) fn super_users(properties: &Values) -> Result<Vec<Principal>, String> {
+    let names = properties.get(key::SUPER_USERS);
+    let names = names.split(';').map(str::trim).filter(|name| !name.is_empty());
+    names.map(|name| name.parse::<Principal>().map_err(|error| format!("super.users: {error}"))).collect()
+}
+
 /// The authorizer of a broker.
 #[derive(Debug)]
 pub(crate) struct Authorizer {
@@ -60,12 +67,9 @@ impl Authorizer {
         if properties.get(key::AUTHORIZER_CLASS_NAME).is_empty() {
             return Ok(None);
         }
-        let names = properties.get(key::SUPER_USERS);
-        let names = names.split(';').map(str::trim).filter(|name| !name.is_empty());
-        let super_users = names.map(|name| name.parse::<Principal>()).collect::<Result<_, _>>();
         Ok(Some(Arc::new(Authorizer {
             controller: controller.clone(),
-            super_users: super_users.map_err(|error| format!("super.users: {error}"))?,
+            super_users: super_users(properties)?,
             allows_without_entry: properties.get(key::ALLOW_EVERYONE_IF_NO_ACL_FOUND),
         })))
     }

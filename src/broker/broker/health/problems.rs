@@ -126,6 +126,9 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
             format!("the metadata of node {id} is {age} s old, and lacks {lag} committed entries: check its disk and its log")
         }),
+        Cause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
+            format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
+        }),
         Cause::DiskFull => circumstances.is_full.then(|| {
             let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
             format!(

@@ -138,7 +138,12 @@ impl ClusterMetadata {
         }
         let values = self.node.values().with_dynamic(Source::DynamicBroker, changed).map_err(|error| error.to_string());
         let check_tables = |values: &Values| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
-        let checked = values.and_then(|values| remote_store::check(&values).and(check_tables(&values)));
+        let checked = values.and_then(|values| {
+            remote_store::check(&values).and(check_tables(&values))?;
+            // If the current credentials have already expired, this change can only be stored with the new ones.
+            remote_store::offer_credentials(&self.node, &values);
+            Ok(())
+        });
         checked.map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 

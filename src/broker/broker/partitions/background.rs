@@ -17,6 +17,7 @@ const TIDY_INTERVAL_MS: i64 = 1_000;
 
 /// Starts all jobs.
 pub(crate) fn start(partitions: &Arc<Partitions>) {
+    start_initial_pass(partitions);
     every(partitions, |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS), Partitions::enforce_retention);
     every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), Partitions::flush_what_is_due);
     every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), Partitions::checkpoint);
@@ -33,6 +34,29 @@ pub(crate) fn start(partitions: &Arc<Partitions>) {
     partitions.node.shutdown.spawn(async move {
         // This fails only if the runtime ends.
         let _ = tokio::task::spawn_blocking(move || recovering.recover_logs()).await;
+    });
+}
+
+/// Applies retention once after `log.initial.task.delay.ms`, because a short-lived broker never reaches its
+/// first regular check.
+fn start_initial_pass(partitions: &Arc<Partitions>) {
+    let node = &partitions.node;
+    // A restored or forked directory gets a full interval, in which its owner can raise the retention.
+    let dir = partitions.replicas.dir();
+    if dir.was_clean() && dir.previous_broker_epoch().is_none_or(|epoch| epoch < 0) {
+        return;
+    }
+    let delay_ms = node.values().get(key::LOG_INITIAL_TASK_DELAY_MS);
+    let due = node.clock.turn(Duration::from_millis(delay_ms.unsigned_abs()));
+    let partitions = partitions.clone();
+    node.shutdown.spawn(async move {
+        let shutdown = partitions.node.shutdown.clone();
+        let Some(turn) = shutdown.unless_begun(due).await else { return };
+        // Until the broker has joined, its topic configs may be outdated. That wait must not block a manual clock.
+        let _turn = partitions.metadata.has_joined().then_some(turn);
+        if partitions.metadata.until_joined().await.is_ok() {
+            shutdown.blocking(move || partitions.enforce_initial_retention()).await;
+        }
     });
 }
 
@@ -82,6 +106,15 @@ impl Partitions {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.open_stored(spec);
         self.replicas.enforce_retention(self.node.clock.now());
+    }
+
+    /// Deletes expired records of earlier runs. A program that has just loaded historical records keeps them until the first
+    /// regular check.
+    fn enforce_initial_retention(&self) {
+        let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
+        // Opening a log in an object store downloads data, which must not delay a shutdown.
+        self.replicas.open_stored(|id| spec(id).filter(|_| !self.node.shutdown.has_begun()));
+        self.replicas.enforce_retention_on_earlier_runs(self.node.clock.now());
     }
 
     /// Frees the space of all records that are deleted or due for retention, at once.

@@ -24,6 +24,14 @@ use strandline_tiered::{
 use super::{Direction, RemoteSegments, is_tiered, key_of};
 use crate::partitions::Partitions;
 
+/// Why a partition is examined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Periodic,
+    /// The broker is shutting down. Retention does not apply, so that stopping a broker never deletes records.
+    Final,
+}
+
 /// Starts the periodic work, if there is a store.
 pub(crate) fn start(partitions: &Arc<Partitions>) {
     let Some(old) = partitions.remote_segments.clone() else { return };
@@ -104,6 +112,22 @@ pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
 }
 
 impl RemoteSegments {
+    /// Uploads the segments that are due, and deletes the objects of deleted topics.
+    pub(crate) async fn drain(&self, partitions: &Partitions) {
+        for id in self.unopened(partitions) {
+            // The reason for a failure is logged.
+            let _ = partitions.find(&id.topic, id.partition).await;
+        }
+        let mut led = partitions.replicas.all_open();
+        led.retain(|partition| partition.is_leader() && partition.with_log(|log| log.config().tiered.is_some()));
+        let turn = Mutex::new(None);
+        let mut uploads = Vec::new();
+        for partition in &led {
+            uploads.push(self.work_on(partitions, partition, &turn, Pass::Final));
+        }
+        tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
+    }
+
     /// Starts the work on all partitions that need it.
     fn examine(self: &Arc<Self>, partitions: &Arc<Partitions>) {
         for id in self.unopened(partitions) {
@@ -112,7 +136,7 @@ impl RemoteSegments {
                 let work = async {
                     // The reason of a failure is in the log, and the next round tries again.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        old.work_on(&partitions, &partition, &turn).await;
+                        old.work_on(&partitions, &partition, &turn, Pass::Periodic).await;
                     }
                 };
                 old.node.shutdown.unless_begun(work).await;
@@ -127,7 +151,7 @@ impl RemoteSegments {
             let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = old.work_on(&partitions, &partition, &turn) => {}
+                    () = old.work_on(&partitions, &partition, &turn, Pass::Periodic) => {}
                     () = old.node.shutdown.begun() => {}
                 }
             });
@@ -158,7 +182,13 @@ impl RemoteSegments {
             .read(|image| configured(image) && plan::topic_values(image, &self.node.values(), topic).0.get(key))
     }
 
-    async fn work_on(&self, partitions: &Partitions, partition: &Arc<Partition>, turn: &Mutex<Option<Turn>>) {
+    async fn work_on(
+        &self,
+        partitions: &Partitions,
+        partition: &Arc<Partition>,
+        turn: &Mutex<Option<Turn>>,
+        pass: Pass,
+    ) {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
         }
@@ -167,14 +197,19 @@ impl RemoteSegments {
             let new = || Arc::new(tokio::sync::Mutex::new(RemoteLogManager::new(partition.leader_epoch())));
             managers.entry(key_of(partition)).or_insert_with(new).clone()
         };
-        // The last round is not done yet.
-        let Ok(mut manager) = manager.try_lock() else { return };
+        let mut manager = match manager.try_lock() {
+            Ok(manager) => manager,
+            Err(_) if pass == Pass::Final => manager.lock().await,
+            // The last round is not done yet.
+            Err(_) => return,
+        };
         if manager.epoch() != partition.leader_epoch() {
             *manager = RemoteLogManager::new(partition.leader_epoch());
         }
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local(partition, manager.stored_end(), now).await {
+                Some(Ok(local)) if pass == Pass::Final => Local { retention_ms: None, retention_bytes: None, ..local },
                 Some(Ok(local)) => Local { expirable_to: partitions.replicas.removable(partition), ..local },
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");

@@ -133,8 +133,11 @@ impl RemoteSegments {
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
         let traffic = Arc::new(Traffic::default());
         traffic.configure(&values);
+        // A data directory in an object store keeps this cache on its cache disk, and cannot evict it.
+        let cache_disk = node.bucket.as_ref().and_then(|bucket| bucket.volume(&dir).ok());
+        let max_cache_bytes = cache_disk.map_or(u64::MAX, |volume| volume.usable / 4);
         let limits = (
-            size(values.get(key::REMOTE_LOG_INDEX_FILE_CACHE_TOTAL_SIZE_BYTES)),
+            size(values.get(key::REMOTE_LOG_INDEX_FILE_CACHE_TOTAL_SIZE_BYTES)).min(max_cache_bytes),
             count(values.get(key::REMOTE_LOG_READER_THREADS)),
         );
         let place = (fs.clone(), dir.clone());

@@ -1,0 +1,65 @@
+//! Claims a data directory in an object store.
+//!
+//! A claim stops the broker that is running there. So the new broker first checks its settings against a read-only view of
+//! the directory: a typo must not leave the cluster without any broker.
+
+use std::sync::Arc;
+
+use strandline_bucket::{Bucket, BucketOptions};
+use strandline_common::shutdown::Shutdown;
+use strandline_config::{Values, broker as key, listener, rules};
+use strandline_controller::{Voter, replay_metadata};
+use strandline_log::{Handles, LogDir};
+use strandline_metadata::plan;
+use strandline_security::nodes;
+
+use crate::access::authorizer;
+use crate::start::only_data_dir;
+use crate::{BrokerOptions, OpenError, remote_store, tiered};
+
+/// The checks open only the metadata log.
+const MAX_OPEN_FILES: usize = 16;
+
+/// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable, or `cancel` begins.
+pub(super) fn claim(url: &str, options: &BrokerOptions, cancel: Shutdown) -> Result<Arc<Bucket>, OpenError> {
+    check_properties(options).map_err(OpenError::Unsupported)?;
+    let opening =
+        BucketOptions::of(url, &options.properties, options.file_system.clone(), options.socket_clock.clone());
+    let opening = BucketOptions { cancel, ..opening.map_err(|error| OpenError::Unsupported(error.to_string()))? };
+    if let Some(preview) = Bucket::preview_takeover(opening.clone())? {
+        check_stored_state(options, &preview)?;
+    }
+    Ok(Bucket::open(opening)?)
+}
+
+fn check_properties(options: &BrokerOptions) -> Result<(), String> {
+    let properties = &options.properties;
+    only_data_dir(&rules::data_dirs(properties))?;
+    listener::bootstrap_servers(properties)?;
+    listener::names_itself_alone(properties)?;
+    listener::inter_broker(properties)?;
+    rules::check_cordoned(&properties.get(key::CORDONED_LOG_DIRS).join(","), properties)?;
+    nodes::between(properties).map_err(|error| error.0)?;
+    if !properties.get(key::AUTHORIZER_CLASS_NAME).is_empty() {
+        authorizer::super_users(properties)?;
+    }
+    options.tables.map_or(Ok(()), |tables| (tables.check)(properties))
+}
+
+/// Checks the settings that must match the stored cluster. Writes to `preview` never leave this machine.
+fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<(), OpenError> {
+    let properties = &options.properties;
+    let node_id = rules::node_id(properties);
+    let dir = LogDir::open(Handles::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;
+    let meta = dir.claim(options.cluster_id.as_deref(), node_id)?;
+    let node = Voter { id: node_id, directory_id: meta.directory_id, ..Voter::default() };
+    let image = replay_metadata(&dir, &node, options.clock.now())?;
+    let (values, _) = plan::broker_values(&image, properties, node_id);
+    remote_store::open(properties, &values).map_err(OpenError::Unsupported)?;
+    if !properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
+        tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(OpenError::Unsupported)?;
+    }
+    let check_certificates = |values: &Values| nodes::check(&nodes::between(values)?.1);
+    let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
+    checked.map_err(|error| OpenError::Unsupported(error.0))
+}

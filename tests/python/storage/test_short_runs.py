@@ -1,0 +1,62 @@
+"""Background work of brokers that stop before their periodic tasks are due."""
+
+import os
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyiceberg.table import StaticTable
+
+import strandline as sl
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*retention")
+
+
+def load_history(cluster: sl.Cluster, size: int = 10) -> None:
+    """Send ten records that are older than the default retention."""
+    last_month = datetime.now(UTC) - timedelta(days=30)
+    with cluster.producer() as producer:
+        for number in range(10):
+            producer.send("visits", os.urandom(size), key=str(number), timestamp=last_month)
+
+
+@pytest.mark.parametrize("in_bucket", [False, True])
+def test_the_first_retention_check_deletes_only_records_of_earlier_runs(tmp_path: Path, in_bucket: bool) -> None:
+    data_dir = tmp_path.as_uri() if in_bucket else tmp_path
+    for run in range(3):
+        with sl.Cluster(data_dir, clock="manual") as cluster:
+            load_history(cluster)
+            cluster.clock.advance("31s")
+        assert sl.open_log(data_dir).topic("visits").ranges == {0: (10 * run, 10 * run + 10)}
+    with sl.Cluster(data_dir, clock="manual", log_initial_task_delay_ms=1000) as cluster:
+        cluster.clock.advance("2s")
+    assert sl.open_log(data_dir).topic("visits").size == 0
+
+
+def test_restored_records_stay_until_the_first_regular_check(tmp_path: Path) -> None:
+    with sl.Cluster() as origin:
+        load_history(origin)
+        origin.snapshot(tmp_path / "backup")
+    with sl.Cluster(from_snapshot=tmp_path / "backup", clock="manual") as cluster:
+        cluster.clock.advance("299s")
+        assert cluster.topic("visits").record_count == 10
+        cluster.clock.advance("2s")
+        assert cluster.topic("visits").record_count == 0
+
+
+@pytest.mark.parametrize("brokers", [1, 2])
+def test_shutdown_commits_iceberg_tables(tmp_path: Path, brokers: int) -> None:
+    with sl.Cluster(brokers=brokers, iceberg=True, object_store_url=str(tmp_path)) as cluster:
+        cluster.create_topic("visits", num_partitions=2, iceberg_mode="key_value")
+        load_history(cluster)
+    versions = [StaticTable.from_metadata(str(path)) for path in tmp_path.rglob("*.metadata.json")]
+    assert max(table.scan().count() for table in versions) == 10
+
+
+def test_shutdown_uploads_closed_segments_without_expiring_them(tmp_path: Path) -> None:
+    tiering: dict[str, Any] = {"remote_log_storage_system_enable": True, "object_store_url": str(tmp_path)}
+    with sl.Cluster(clock="manual", **tiering) as cluster:
+        cluster.create_topic("visits", remote_storage_enable=True, segment_bytes="1MiB")
+        load_history(cluster, 600_000)
+    assert sl.open_log(tmp_path).topic("visits").ranges == {0: (0, 9)}
