@@ -116,6 +116,8 @@ class Publisher:
                 self.note_change()
                 return
             self._warn(error)
+        except Exception as error:  # it must neither end the heartbeats nor hide the job's own error
+            self._warn(repr(error))
         self._last_contact = monotonic()
 
     def _publish(self, *, may_create: bool) -> None:

@@ -3,9 +3,11 @@
 import subprocess
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 import strandline as sl
 from support.brokers import Broker, strandline_binary
+from support.captures import Case
 from support.jobs import listed
 from support.postgres import Database
 
@@ -67,6 +69,15 @@ def test_deleting_a_copy_of_a_job_leaves_the_database_to_the_original(db: Databa
         deliver(3)
         assert db("SELECT id FROM copy ORDER BY id") == [(1,), (2,), (3,)]
         capture.delete()
+
+
+def test_a_capture_that_cannot_connect_makes_its_tables_stale(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+    wrong_url = make_conninfo(small.db.url, password="hunter2")
+    with pytest.raises(sl.JobError, match="authentication failed"):
+        small.cluster.capture(small.name, wrong_url, tables=["t"]).run()
+    small.cluster.sql(f"FROM {small.name}.t")
+    assert f"may be stale: capture {small.name!r} has failed" in caplog.text
+    assert not small.cluster.find("hunter2", topics=f"{small.name}-state")
 
 
 @pytest.mark.parametrize("obstacle", ["permission", "topic", "view"])

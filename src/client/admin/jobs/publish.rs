@@ -83,8 +83,9 @@ fn next_status(tail: &Tail, job: Option<&Job>, update: &Update, now: Timestamp) 
         status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
         if job.owner.is_some() {
-            // The positions refer to the owner's inputs, which this run may not have resolved.
+            // This run may not have resolved its topics, so the owner's description stays.
             report.inputs.clone_from(&job.report.inputs);
+            report.outputs.clone_from(&job.report.outputs);
             report.partitions.clone_from(&job.report.partitions);
             report.details.clone_from(&job.report.details);
         }
