@@ -161,7 +161,7 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 # environment with Quix Streams, whose rows are omitted otherwise. PATHWAY= omits Pathway's rows.
 PATHWAY_ENV := .peers/pathway
 PATHWAY ?= $(PATHWAY_ENV)/bin/python
-BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres mirror bucket
+BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres jobs mirror bucket
 BENCH_PEERS = $(if $(and $(filter views,$(BENCH)),$(filter $(PATHWAY_ENV)/%,$(PATHWAY))),$(PATHWAY_ENV)/.complete)
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## write the tables of docs/benchmarks.md, in about an hour; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'

@@ -7,7 +7,7 @@ import argparse
 import statistics
 import tempfile
 import time
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from report import publish, table
@@ -30,13 +30,16 @@ def define(client: sl.Client, kind: str, name: str, directory: str) -> Any:
 
 def idle_share(client: sl.Client, kind: str, directory: str, seconds: float) -> float:
     """Return the share of one core that this process uses while the jobs are idle."""
-    with ExitStack() as stack:
-        for number in range(IDLE_JOBS):
-            stack.enter_context(define(client, kind, f"{kind}{number}", directory).start()).catch_up()
-        time.sleep(WARM_UP)
-        before = time.process_time()
-        time.sleep(seconds)
-        return (time.process_time() - before) / seconds
+    runs = [define(client, kind, f"{kind}{number}", directory).start() for number in range(IDLE_JOBS)]
+    for run in runs:
+        run.catch_up()
+    time.sleep(WARM_UP)
+    before = time.process_time()
+    time.sleep(seconds)
+    share = (time.process_time() - before) / seconds
+    with ThreadPoolExecutor(IDLE_JOBS) as pool:
+        list(pool.map(sl.Run.stop, runs))
+    return share
 
 
 def listing_seconds(address: str) -> float:
