@@ -87,7 +87,17 @@ Moments: TypeAlias = Mapping[TopicPartition, Moment] | Mapping[tuple[str, int], 
 """A mapping from each partition to a point in time."""
 
 ConfigValue: TypeAlias = (
-    str | int | float | bool | timedelta | PathLike[str] | Sequence[str] | Mapping[str, Any] | SSLContext | Callable[[], Any] | None
+    str
+    | int
+    | float
+    | bool
+    | timedelta
+    | PathLike[str]
+    | Sequence[str]
+    | Mapping[str, Any]
+    | SSLContext
+    | Callable[[], Any]
+    | None
 )
 """A Kafka config value. Numbers use the config's unit. Strings such as `"7d"` or `"2GiB"` are converted."""
 

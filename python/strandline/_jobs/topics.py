@@ -110,12 +110,3 @@ def unread_records(log: Scan, positions: Mapping[int, int]) -> int:
         elif position < end:
             counted.append((partition, position, end))
     return estimated + (Scan(log._native.within(counted)).count() if counted else 0)
-
-
-def lag_of(ranges: Ranges, positions: Mapping[int, int]) -> int:
-    """Return how many offsets of a log are after these positions. A partition without a position counts whole."""
-    lag = 0
-    for partition, (first, end) in ranges.items():
-        position = max(first, positions.get(partition, first))
-        lag += max(0, end - position)
-    return lag

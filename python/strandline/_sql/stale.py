@@ -25,17 +25,23 @@ LOG = logging.getLogger("strandline")
 _TIMEOUT = 3.0
 
 
-def warn(client: Readable, tables: Mapping[Name, Found], known: Collection[str]) -> None:
-    """Log a warning for each stale table. `known` contains the cluster's topics."""
+def warn(
+    client: Readable, tables: Mapping[Name, Found], known: Collection[str], reported: Collection[Name] = ()
+) -> set[Name]:
+    """Return the stale tables, and log those that were not `reported` before. `known` contains the cluster's topics."""
     # A data directory is a snapshot, in which no job is expected to be running.
     if isinstance(client, DataDir):
-        return
+        return set()
+    stale = set()
     for name, found in tables.items():
-        if (reason := why_stale(client, found.table.topic, known)) is not None:
-            LOG.warning("table %s may be stale: %s", ".".join(name), reason)
+        if (reason := _why_stale(client, found.table.topic, known)) is not None:
+            stale.add(name)
+            if name not in reported:
+                LOG.warning("table %s may be stale: %s", ".".join(name), reason)
+    return stale
 
 
-def why_stale(client: Connected, topic: str, known: Collection[str]) -> str | None:
+def _why_stale(client: Connected, topic: str, known: Collection[str]) -> str | None:
     """Describe the jobs that keep a topic from being current, if there are any."""
     reasons = []
     try:

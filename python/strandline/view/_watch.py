@@ -8,9 +8,11 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from strandline._base.clock import monotonic
+from strandline._sql import stale
 from strandline._sql.tables import NotReady
 from strandline.view._live_query import LacksRecords, LiveQuery
 from strandline.view._pace import Pace
+from strandline.view._sources import JobSource
 from strandline.view._warnings import NumericColumns
 
 if TYPE_CHECKING:
@@ -19,10 +21,18 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from strandline._base.clients import Connected
+    from strandline._sql.job_tables import Found
+    from strandline._sql.syntax import Name
     from strandline.view._specs import QuerySpec
 
 # A person watches, so a query with `now()` runs this often, in seconds, unless it takes longer.
 _EVERY = 1.0
+# How often to check the jobs behind the query's tables, in seconds.
+_STALE_CHECK = 5.0
+
+
+def _job_tables(query: LiveQuery) -> dict[Name, Found]:
+    return {name: table.source.found for name, table in query.inputs.items() if isinstance(table.source, JobSource)}
 
 
 def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
@@ -30,8 +40,13 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
     pace = Pace(_EVERY)
     numeric_columns = NumericColumns({})
     shown = None
+    stale_tables: set[Name] = set()
+    next_stale_check = monotonic()
     with closing(LiveQuery(client, spec, [], time.sleep)) as query:
         while True:
+            if monotonic() >= next_stale_check:
+                stale_tables = stale.warn(client, _job_tables(query), query.known_topics, stale_tables)
+                next_stale_check = monotonic() + _STALE_CHECK
             began = monotonic()
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(began):

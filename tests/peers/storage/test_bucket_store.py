@@ -118,7 +118,9 @@ def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed
 
 @pytest.mark.soak
 @pytest.mark.parametrize(("size", "max_uploads"), [(MIB, 1), (10_000, 2)])
-def test_a_slow_uplink_carries_a_table_without_repeating_a_request(s3: Seaweed, proxy: StoreProxy, url: str, size: int, max_uploads: int) -> None:
+def test_a_slow_uplink_carries_a_table_without_repeating_a_request(
+    s3: Seaweed, proxy: StoreProxy, url: str, size: int, max_uploads: int
+) -> None:
     # However the rounds fall, a record of 1 MiB goes straight into a chunk. Smaller ones may pass through the journal.
     values = [os.urandom(size) for _ in range(4 * MIB * TIMES // size)]
     writes: list[str] = []

@@ -3,6 +3,7 @@
 import json
 import logging
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from datetime import datetime
@@ -94,6 +95,17 @@ def test_a_stale_read_names_the_upstream_job(cluster: sl.Cluster, caplog: pytest
     [message] = caplog.messages
     assert "views.double may be stale: upstream view 'total' has failed (last updated 0:" in message
     assert "'none'" in message
+
+
+def test_a_watched_query_warns(cluster: sl.Cluster) -> None:
+    fail_total(cluster)
+    words = [sys.executable, "-m", "strandline", "sql", "--watch", "FROM views.total", "-b", cluster.bootstrap_servers]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stderr
+            assert "views.total may be stale" in process.stderr.readline()
+        finally:
+            process.kill()
 
 
 def test_a_stopped_view_warns_only_if_it_has_lag(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
