@@ -12,6 +12,7 @@ A module uses only those above it.
 | `group` | the consumer group that shows a job's lag |
 | `topics` | asks whether a topic exists, for its configs and its ends, and waits for a new one |
 | `origins` | decides whether a topic is the one that a saved position belongs to, also after a move |
+| `cursor` | a position in an input; detects recreated topics, failovers, and lost offsets or tombstones |
 | `display` | shows rows in a message or a notebook |
 | `pace` | decides how long a job rests after a step |
 | `arrivals` | wakes a job when a record arrives |

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan, Topic
 
-MOVED_KEY = "send_table(key=...) omits the key column from the value unless you call send_table(keep=True)"
+MOVED_KEY = "A column sent as the record key is also in the value only with send_table(keep=True)"
 
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:

@@ -268,7 +268,7 @@ class Reader:
             missing -= {field.name for field in sampled_fields(self._topic, log, value_format)}
         for field in sorted(missing):
             found = f"the sampled records of {self._spec.topic} have only the fields {', '.join(present[:20])}"
-            advice = "Check the name" if value_format == "debezium" else f"Check the name. Note that {MOVED_KEY}"
+            advice = "Check the name" if value_format == "debezium" else f"Check the name. {MOVED_KEY}"
             self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
         self._missing_fields |= missing
 

@@ -64,7 +64,7 @@ class TopicSteps:
             return
         for name, value in self._spec.settings().items():
             if (previous := saved["settings"][name]) != value:
-                raise ValueError(f"its {name} was {previous!r} and not {value!r}: restore that value, or {REBUILD}")
+                raise ValueError(f"its {name} changed from {previous!r} to {value!r}: change it back, or {REBUILD}")
 
     def _adopt_state(self) -> None:
         """Update the checkpoint for this run, this topic and this target."""

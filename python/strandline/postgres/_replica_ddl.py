@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import psycopg
 
+from strandline._sql.capture_state import FLOATS, INTEGERS, NUMERIC
 from strandline.postgres._database import one, quoted, table_name
 
 if TYPE_CHECKING:
@@ -66,8 +67,10 @@ def _resolution(kind: str) -> float | None:
     return {"date": -math.inf, "real": 6, "double precision": 15, "numeric": math.inf}.get(kind)
 
 
-def rounds(column: Column, source_type: str) -> bool:
-    """Return whether PostgreSQL would silently round the source's values to fit a column."""
+def is_lossy(column: Column, source_type: str) -> bool:
+    """Return whether PostgreSQL would silently round the source's values to fit a column, or turn "007" into 7."""
+    if source_type.startswith(("text", "character")):
+        return column.type in (*INTEGERS, *FLOATS, NUMERIC)
     kept = _resolution(column.staged)
     needed = _resolution(source_type)
     return kept is not None and needed is not None and kept < needed

@@ -161,13 +161,13 @@ class TableSteps:
                 raise self._error(f"the key column {column.name} is generated", statement)
         for column in target.written:
             kind = types[column.name]
-            if not ddl.rounds(column, kind):
+            if not ddl.is_lossy(column, kind):
                 continue
-            problem = f"column {column.name} rounds the source's {kind} values"
+            problem = f"column {column.name} rounds or alters the source's {kind} values"
             statement = ddl.change_type(target, column, kind)
             previous = self._layout["columns"].get(column.name)
             # Rounding may be intended in a table that was created that way, but a migration must not introduce it.
-            if previous is not None and not ddl.rounds(column, previous[2]):
+            if previous is not None and not ddl.is_lossy(column, previous[2]):
                 raise self._error(problem, statement)
             self._runner.log_once(statement, f"found that {problem}. To store them exactly, run {statement}")
 

@@ -95,7 +95,7 @@ class TopicSteps:
         topic = runner.spec.topic
         checkpoint = runner.first_checkpoint() if saved is None else saved.checkpoint
         if checkpoint.topic != topic:
-            raise self._needs_reset(f"its topic was {checkpoint.topic} and not {topic}")
+            raise self._needs_reset(f"its topic changed from {checkpoint.topic} to {topic}")
         if saved is not None:
             runner.claim.check_table(self._db, self._target, saved)
         cursor = self._cursor = runner.new_cursor(checkpoint.topic_id)
@@ -198,7 +198,7 @@ class TopicSteps:
             # Any other topic may have a field that is only rare.
             for field in sorted(reader.empty_fields):
                 others = ", ".join(reader.left_out[:10])
-                sentence = f"has found no value for the field {field!r} of columns=, but the records have {others}"
+                sentence = f"found no value for the field {field!r} of columns=, but the records have {others}"
                 self._runner.log_once(f"field {field}", f"{sentence}. It writes null, so check the name")
 
     def _without_dropped(self, fields: list[str]) -> list[str]:

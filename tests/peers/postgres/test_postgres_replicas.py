@@ -214,6 +214,7 @@ def test_each_recommended_statement_lets_the_sink_resume(small: Case) -> None:
         ("ALTER TABLE t ALTER w TYPE numeric(9, 3) USING w / 8", "rounds"),
         ("CREATE UNIQUE INDEX ON copy (w); UPDATE t SET w = 0.125", "DROP INDEX"),
         ("ALTER TABLE copy ALTER w SET NOT NULL; UPDATE t SET w = NULL WHERE id = 1", "DROP NOT NULL"),
+        ("ALTER TABLE t ALTER w TYPE text USING '007'", "TYPE text"),
     ]:
         small.after(migration)
         follow(small, sink, advice)

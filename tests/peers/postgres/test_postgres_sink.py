@@ -239,7 +239,7 @@ def test_the_recommended_reset_switches_to_another_topic(case: Case, argument: s
     case.db("ALTER TABLE t ALTER tags TYPE jsonb USING to_jsonb(tags)")
     case.run()
     other = case.cluster.sink(case.name, case.cluster.create_topic(f"{case.name}-2"), case.db.url, table="t")
-    follow_reset(other, failure(other, "its topic was"), argument)
+    follow_reset(other, failure(other, "its topic changed"), argument)
     assert case.rows() == ([] if argument else [(1, [1])])
 
 

@@ -126,7 +126,7 @@ def test_a_state_from_a_backup_doubles_nothing(tmp_path: Path, lake: Lake) -> No
 def test_settings_that_would_move_rows_to_other_files_need_a_reset(files: Lake, tmp_path: Path) -> None:
     files.send(sales(range(3)))
     files.run(**BY_SHOP)
-    with pytest.raises(sl.JobError, match=r"its partition_by was \['shop'\] and not \[\]"):
+    with pytest.raises(sl.JobError, match=r"its partition_by changed from \['shop'\] to \[\]"):
         files.run()
     old, files.target = files.target, tmp_path / "other"
     with pytest.raises(sl.JobError, match="has none of its files: move the files there"):

@@ -85,7 +85,7 @@ def test_clearing_allows_other_types_and_partitioning(lake: Lake) -> None:
     failure(lake.export(schema={"n": pa.int32()}), "Change the schema")
     follow_reset(lake.export(), failure(lake.export(), "was written as int32"), "clear")
     partitioned = lake.export(schema=WITH_CITY, partition_by="city")
-    follow_reset(partitioned, failure(partitioned, "its partition_by was"), "clear")
+    follow_reset(partitioned, failure(partitioned, "its partition_by changed"), "clear")
     assert lake.rows().sort_by("n").to_pydict() == {"n": [1, 2**40], "city": ["a", "b"]}
 
 

@@ -11,6 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.log import StateLog
+from strandline._sql import view_tables
 from strandline.export._delta_store import DeltaStore
 from strandline.export._table_rows import TableRows
 from support.advice import failure, follow_reset
@@ -113,6 +114,14 @@ def test_a_key_type_that_changes_back_between_runs_loses_no_row(case: Replicated
     for case.select in ("id::VARCHAR AS id, n", "id, n"):
         case.change({})
     case.sync()
+
+
+def test_the_key_of_a_legacy_view_comes_from_its_records(case: Replicated, monkeypatch: pytest.MonkeyPatch) -> None:
+    table_of = view_tables.table_of
+    monkeypatch.setattr(view_tables, "table_of", lambda *arguments: table_of(*arguments)._replace(key=None))
+    case.sync(key="id")
+    case.change({1: None})
+    assert case.sync() == "MERGE"
 
 
 def test_an_unchanged_view_causes_no_commit(case: Replicated) -> None:
