@@ -28,8 +28,8 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 
 from strandline._base.arrow import empty_table
 from strandline._sql.tables import quoted
+from strandline.export._delta_options import DeltaOptions
 from strandline.export._delta_types import delta_schema
-from strandline.export._files import files_of
 from strandline.export._specs import DELETED
 from strandline.export._target import Overtaken, UnclassifiedFailure
 
@@ -70,29 +70,13 @@ def marks_for(lineage: Lineage, offsets: Mapping[int, int], contents: Contents, 
     return marks | {f"{origin}/failovers": len(lineage.failovers), "contents": int(contents), "digest": digest}
 
 
-def _options(spec: ExportSpec) -> dict[str, str] | None:
-    """Return the options of the store as `deltalake` takes them."""
-    if not spec.is_in_cloud:
-        return None
-    options = {name.lower(): value for name, value in spec.storage_options.items() if name != "machine_identity"}
-    if spec.target.startswith("s3"):
-        known = {name.lower(): value for name, value in os.environ.items() if name.startswith("AWS_")} | options
-        if any("endpoint" in name and value.startswith("http://") for name, value in known.items()):
-            options["aws_allow_http"] = "true"
-        # Without a region, the library would ask the metadata service of the machine for one.
-        if not any(name.endswith("region") for name in known):
-            options["aws_region"] = "us-east-1"
-    return options
-
-
 class DeltaStore:
     """A Delta table, which may not exist yet."""
 
     def __init__(self, spec: ExportSpec) -> None:
         """Open the table."""
         self._spec = spec
-        # This rejects an object store without credentials before deltalake looks for any.
-        files_of(spec)
+        self._options = DeltaOptions(spec)
         self._table = self._open()
         # The marks that were read or written, and on which the next commit relies.
         self._marks: dict[str, int | None] = {}
@@ -116,7 +100,7 @@ class DeltaStore:
         if not self._spec.is_in_cloud and not os.path.exists(self._spec.target):
             return None
         with self._translated(), suppress(TableNotFoundError):
-            return deltalake.DeltaTable(self._spec.target, storage_options=_options(self._spec))
+            return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
         return None
 
     def _version(self) -> tuple[object, int] | None:
@@ -254,7 +238,7 @@ class DeltaStore:
                 mode="error",
                 partition_by=self._spec.folder_names or None,
                 configuration=properties,
-                storage_options=_options(self._spec),
+                storage_options=self._options.current(),
                 # A retry would append the rows to a table that another process has just created.
                 commit_properties=self._properties(marks, max_commit_retries=0),
             )

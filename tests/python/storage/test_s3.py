@@ -1,0 +1,152 @@
+"""Credentials and outages, with fake credentials, a temporary home directory and an S3 mock on loopback."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Literal
+
+import pytest
+
+import strandline as sl
+from strandline.errors import KafkaStorageError
+from support.lakes import Lake
+from support.memory_s3 import MemoryS3, memory_s3
+from support.waiting import until
+
+URL = "s3://shop/events"
+
+
+@pytest.fixture(autouse=True)
+def s3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryS3]:
+    """Scrub the environment, and direct all requests to the mock."""
+    for name in list(os.environ):
+        if name.upper().startswith("AWS_") or name.upper().endswith("_PROXY"):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("USERPROFILE", str(tmp_path))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    (tmp_path / ".aws").mkdir()
+    with memory_s3() as server:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
+        yield server
+
+
+def write_profile(key: str, profile: str = "default") -> None:
+    draft = Path.home() / "draft"
+    draft.write_text(f"[{profile}]\naws_access_key_id = {key}\naws_secret_access_key = fake\n")
+    draft.replace(Path.home() / ".aws/credentials")
+
+
+def write_process(source: str) -> None:
+    script = Path.home() / "log in.py"
+    script.write_text(source)
+    (Path.home() / ".aws/config").write_text(f'[default]\ncredential_process = "{sys.executable}" -S "{script}"\n')
+
+
+def printing(key: str, expiration: str = "2999-01-01T00:00:00+00:00") -> str:
+    output = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "fake", "Expiration": expiration}
+    return f"print({json.dumps(output)!r})"
+
+
+def test_the_environment_overrides_a_profile_unless_an_option_selects_it(
+    s3: MemoryS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_profile("profile", "work")
+    (Path.home() / ".aws/config").write_text("[profile work]\nregion = eu-north-1\n")
+    monkeypatch.setenv("AWS_PROFILE", "work")
+    sl.Cluster(URL).close()
+    assert set(s3.signers) == {("profile", "eu-north-1")}
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "environment")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "fake")
+    sl.open_log(URL)
+    assert s3.signers[-1] == ("environment", "us-east-1")
+    sl.open_log(URL, aws_profile="work")
+    assert s3.signers[-1] == ("profile", "eu-north-1")
+
+
+@pytest.mark.parametrize("source", ["file", "process", "environment"])
+def test_a_broker_picks_up_renewed_credentials(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    def log_in(key: str) -> None:
+        if source == "file":
+            write_profile(key)
+        elif source == "process":
+            write_process(printing(key))
+        else:
+            monkeypatch.setenv("AWS_ACCESS_KEY_ID", key)
+            monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "fake")
+
+    log_in("first")
+    with sl.Cluster(URL) as cluster:
+        log_in("second")
+        s3.expired.add("first")
+        assert cluster.producer().send("orders", "tea").result().offset == 0
+
+
+@pytest.mark.parametrize("format", ["parquet", "delta"])
+def test_a_running_export_picks_up_renewed_credentials(s3: MemoryS3, format: str) -> None:
+    write_profile("first")
+    with sl.Cluster() as cluster:
+        lake = Lake(cluster, "s3://shop/lake", format)
+        lake.send([1])
+        with lake.export(every=0.1).start() as export:
+            until("the first row is exported", lambda: export.status().written == 1)
+            write_profile("second")
+            lake.send([2])
+            until("the second row is exported", lambda: export.status().written == 2)
+    assert s3.signers[0][0] == "first"
+    assert s3.signers[-1][0] == "second"
+
+
+def test_dynamic_credentials_replace_only_rejected_ones(s3: MemoryS3) -> None:
+    with sl.Cluster(URL, object_store_options=s3.options("first")) as cluster:
+        producer = cluster.producer()
+        cluster.admin().alter_configs(all_brokers=True, set={"object.store.options": s3.options("second")})
+        producer.send("orders", "tea").result()
+        assert s3.signers[-1][0] == "first"
+        s3.expired.add("first")
+        producer.send("orders", "milk").result()
+        s3.expired.add("second")
+        cluster.admin().alter_configs(all_brokers=True, set={"object.store.options": s3.options("third")})
+        assert producer.send("orders", "rum").result().offset == 2
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("print('hunter2'); raise SystemExit('session expired')", "credential_process .* failed: session expired"),
+        (printing("hunter2", "2001-01-01T00:00:00Z"), "the credentials expired at 2001"),
+    ],
+)
+def test_a_failing_credential_process_is_reported_without_its_output(source: str, expected: str) -> None:
+    write_process(source)
+    with pytest.raises(KafkaStorageError, match=expected) as raised:
+        sl.Cluster(URL)
+    assert "hunter2" not in str(raised.value)
+
+
+def test_options_in_a_dict_may_contain_commas(s3: MemoryS3, isolation: Literal["thread", "process"]) -> None:
+    options = {**s3.options("a,b"), "aws_session_token": None, "aws_virtual_hosted_style_request": False}
+    sl.Cluster(URL, isolation=isolation, object_store_options=options).close()
+    assert set(s3.signers) == {("a,b", "us-east-1")}
+
+
+def test_startup_retries_status_503_until_the_timeout(s3: MemoryS3) -> None:
+    # Any other failure ends startup after eight attempts.
+    s3.unavailable = 9
+    sl.Cluster(URL, object_store_options=s3.options()).close()
+    s3.unavailable = sys.maxsize
+    with pytest.raises(KafkaStorageError, match=r"503.*SlowDown"):
+        sl.Cluster(URL, object_store_options=s3.options(), bucket_timeout_ms=100)
+
+
+def test_pending_sends_fail_with_the_error_of_the_store(s3: MemoryS3) -> None:
+    cluster = sl.Cluster(URL, object_store_options=s3.options(), bucket_timeout_ms=500)
+    producer = cluster.producer(max_block_ms="1h")
+    producer.send("orders", "tea").result()
+    s3.unavailable = sys.maxsize
+    delivery = producer.send("orders", "milk")
+    for call in (lambda: producer.send("new-topic", "rum").result(), delivery.result, cluster.close):
+        with pytest.raises(KafkaStorageError, match=r"could not be written .*SlowDown"):
+            call()

@@ -1,0 +1,98 @@
+"""A minimal in-memory S3 server on loopback. It serves any bucket name, and does not verify signatures."""
+
+import contextlib
+import re
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+
+class MemoryS3(ThreadingHTTPServer):
+    """The server."""
+
+    request_queue_size = 128
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.objects: dict[str, bytes] = {}
+        #: The access key ID and the region of each request.
+        self.signers: list[tuple[str, str]] = []
+        #: The access key IDs that are rejected.
+        self.expired: set[str] = set()
+        #: How many more requests get status 503.
+        self.unavailable = 0
+        self.lock = threading.Lock()
+
+    def options(self, key: str = "first") -> dict[str, str]:
+        """Return store options with a fake access key."""
+        return {"aws_endpoint": self.url, "aws_access_key_id": key, "aws_secret_access_key": "fake"}
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: MemoryS3
+
+    def serve(self) -> None:
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        with self.server.lock:
+            status, content = self.rejection() or self.execute(body)
+        self.send_response_only(status)
+        self.send_header("Content-Length", str(len(content)))
+        self.send_header("ETag", "1")
+        with contextlib.suppress(ConnectionError):
+            self.end_headers()
+            self.wfile.write(b"" if self.command == "HEAD" else content)
+
+    def rejection(self) -> tuple[int, bytes] | None:
+        [(key, region)] = re.findall(r"Credential=([^/]+)/\d+/([^/]+)/", self.headers["Authorization"])
+        self.server.signers.append((key, region))
+        if key in self.server.expired:
+            return 400, b"<Error><Code>ExpiredToken</Code></Error>"
+        if self.server.unavailable:
+            self.server.unavailable -= 1
+            return 503, b"<Error><Code>SlowDown</Code></Error>"
+        return None
+
+    def execute(self, body: bytes) -> tuple[int, bytes]:
+        objects = self.server.objects
+        url = urlsplit(self.path)
+        name = unquote(url.path[1:].partition("/")[2])
+        query = dict(parse_qsl(url.query, keep_blank_values=True))
+        if "list-type" in query:
+            return 200, self.listing(query.get("prefix", ""), query.get("start-after", ""))
+        if "delete" in query:
+            rows = ""
+            for deleted in re.findall("<Key>(.*?)</Key>", body.decode()):
+                objects.pop(deleted, None)
+                rows += f"<Deleted><Key>{deleted}</Key></Deleted>"
+            return 200, f"<DeleteResult>{rows}</DeleteResult>".encode()
+        if self.command != "PUT":
+            return (200, objects[name]) if name in objects else (404, b"")
+        if "If-None-Match" in self.headers and name in objects:
+            return 412, b""
+        objects[name] = body
+        return 200, b""
+
+    def listing(self, prefix: str, after: str) -> bytes:
+        rows = ""
+        for name, content in sorted(self.server.objects.items()):
+            if name.startswith(prefix) and name > after:
+                modified = "<LastModified>2026-01-01T00:00:00Z</LastModified>"
+                rows += f"<Contents><Key>{name}</Key><Size>{len(content)}</Size>{modified}</Contents>"
+        return f"<ListBucketResult>{rows}</ListBucketResult>".encode()
+
+    do_GET = do_HEAD = do_PUT = do_POST = serve  # noqa: N815
+
+
+@contextlib.contextmanager
+def memory_s3() -> Iterator[MemoryS3]:
+    """Run the server."""
+    with MemoryS3() as server:
+        serving = threading.Thread(target=server.serve_forever, args=(0.05,))
+        serving.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            serving.join()
