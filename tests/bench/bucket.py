@@ -1,6 +1,6 @@
 """Measures a data dir in an object store: how long writes and starts take, its rates, and what its requests cost.
 
-    python tests/bench/bucket.py [--mb 500] [--gb 10] [--only-large] [--write]
+    python tests/bench/bucket.py [--mb 500] [--gb 10] [--only-large | --only-default-producer] [--write]
 
 The store is SeaweedFS on this machine (`make engines` installs it), behind a proxy that adds the delays of S3.
 """
@@ -144,7 +144,7 @@ def default_producer(site: Site, seconds: int = 60) -> Figures:
 
     with site.start("confluent") as cluster:
         cluster.create_topic("clicks", num_partitions=12)
-        producer = ck.Producer({"bootstrap.servers": cluster.bootstrap_servers})
+        producer = ck.Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
         began = time.monotonic()
         for number in range(1000 * seconds):
             time.sleep(max(0, began + number / 1000 - time.monotonic()))
@@ -194,11 +194,14 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
     return {f"a start after `kill -9` with {megabytes:,} MB, until an acknowledgement, s": seconds}
 
 
-def main(megabytes: int, gigabytes: int, only_large: bool, write: bool) -> None:
+def main(megabytes: int, gigabytes: int, only_large: bool, only_default_producer: bool, write: bool) -> None:
     """Print the table."""
     with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
         s3.await_conditional_writes()
         site = Site(s3, proxy)
+        if only_default_producer:
+            print(default_producer(site))
+            return
         figures = {} if only_large else small_writes(site) | default_producer(site)
         figures |= large_writes(site, megabytes)
         print(figures, file=sys.stderr)
@@ -212,6 +215,7 @@ if __name__ == "__main__":
     parser.add_argument("--mb", type=int, default=500, help="the size of the table")
     parser.add_argument("--gb", type=int, default=10, help="the size of the large data dir")
     parser.add_argument("--only-large", action="store_true", help="leave out the small writes and their costs")
+    parser.add_argument("--only-default-producer", action="store_true", help="print only confluent-kafka's latency")
     parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
     given = parser.parse_args()
-    main(given.mb, given.gb, given.only_large, given.write)
+    main(given.mb, given.gb, given.only_large, given.only_default_producer, given.write)
