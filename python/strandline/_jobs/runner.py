@@ -287,7 +287,7 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     def needs_reset(self, problem: str, effect: str) -> errors.JobError:
         """Return the error for a checkpoint that cannot be resumed."""
-        return self.job.error(f"{self.title} cannot continue, because {problem}: after reset() {effect}")
+        return self.job.error(f"{self.title} cannot continue, because {problem}: call reset() to {effect}")
 
     # Status
 

@@ -167,7 +167,7 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
     except (ValueError, OverflowError) as error:
         advice = "exclude the column (with columns= in an export), or change its value or type in the database"
         raise JobError(
-            f"column {column.name} of {title} has a value that SQL cannot hold ({error}): {advice}"
+            f"column {column.name} of {title} has a value that cannot be represented exactly ({error}): {advice}"
         ) from None
 
 

@@ -180,7 +180,7 @@ class Reader:
         advice = 'declare schema=, or pass a value_format such as "text"'
         value_format = "debezium" if self._spec.value_format == "debezium" else "json"
         if fields := sampled_fields(self._topic, records, value_format):
-            advice = f"declare schema={declaration(fields)} (inferred from a sample, with pyarrow imported as pa)"
+            advice = f"declare schema={declaration(fields)} (a suggestion from a sample; pa is pyarrow)"
         if (table := table_name_for(self._runner.client, topic)) is not None:
             advice += f'. To replicate the table with its own types instead, export "{table}" with format="delta"'
         return ValueError(f"{problem}: {advice}")

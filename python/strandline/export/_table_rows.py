@@ -8,6 +8,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import FALSE, TRUE, empty_table
 from strandline._sql.tables import quoted
+from strandline.errors import JobError
 from strandline.export import _folders as folders
 from strandline.export._delta_types import delta_schema, has_unsupported_date, storable_type
 from strandline.export._keys import last_rows
@@ -66,8 +67,11 @@ class TableRows:
     def batches(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
         """Yield a row for each record."""
         version = self._version
-        for batch in version.table.rows(version.cursor.topic, records, self._sources):
-            yield from self._complete(pa.Table.from_batches([batch])).to_batches()
+        try:
+            for batch in version.table.rows(version.cursor.topic, records, self._sources):
+                yield from self._complete(pa.Table.from_batches([batch])).to_batches()
+        except JobError as error:
+            raise JobError(f"{self._spec.job.title} cannot continue: {error}") from None
 
     def for_merge(self, changes: Changes) -> pa.Table | None:
         """Return one row for each changed key, with the `DELETED` column; `None` if a snapshot is needed instead."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
 _PRIMARY_KEY_WITH = (
     "SELECT conname FROM pg_constraint WHERE conrelid = $1::oid AND contype = 'p' AND conkey && $2::int2[]"
 )
+_UNIQUE_ON = """
+SELECT conname FROM pg_constraint
+WHERE conrelid = $1::oid AND contype IN ('p', 'u') AND conkey @> $2::int2[] AND conkey <@ $2::int2[]"""
 _IS_CONSTRAINT = "SELECT true FROM pg_constraint WHERE conrelid = $1::regclass AND conname = $2"
 
 
@@ -46,16 +50,39 @@ def _allow_nulls(db: Connection, target: Target, names: Collection[str]) -> list
     return actions
 
 
-def add_columns(db: Connection, target: Target, types: Mapping[str, str], retired: Collection[str]) -> str:
-    """Return the statement that adds columns, and allows nulls in those that the source has dropped."""
-    additions = [f"ADD COLUMN {quoted(name)} {kind}" for name, kind in types.items()]
-    return _alter(target, additions + _allow_nulls(db, target, retired))
+def add_columns(
+    db: Connection, target: Target, types: Mapping[str, str], retired: Collection[str], previous_key: list[str]
+) -> str:
+    """Return the statement that adds columns, allows nulls in dropped ones, and follows a key that gained a column."""
+    actions = [f"ADD COLUMN {quoted(name)} {kind}" for name, kind in types.items()]
+    if types.keys() & {*target.key}:
+        numbers = [column.number for column in target.columns if column.name in previous_key]
+        actions += [f"DROP CONSTRAINT {quoted(name)}" for (name,) in db.execute(_UNIQUE_ON, [target.oid, numbers])]
+        actions.append(f"ADD UNIQUE ({', '.join(map(quoted, target.key))})")
+    return _alter(target, list(dict.fromkeys(actions + _allow_nulls(db, target, retired))))
 
 
-def change_type(target: Target, column: Column, kind: str) -> str:
-    """Return the statement that gives a column the source's type."""
+def rename_column(target: Target, old: str, new: str) -> str:
+    """Return the statement that renames a column."""
+    return _alter(target, [f"RENAME COLUMN {quoted(old)} TO {quoted(new)}"])
+
+
+def change_type(db: Connection, target: Target, column: Column, kind: str) -> str:
+    """Return the statement that gives a column the source's type. This scans the table, outside any transaction."""
+    table = quoted(target.schema, target.name)
     name = quoted(column.name)
-    return _alter(target, [f"ALTER COLUMN {name} TYPE {kind} USING {name}::text::{kind}"])
+    retype = f"ALTER COLUMN {name} TYPE {kind} USING"
+    with suppress(psycopg.DataError):
+        db.execute(f"SELECT count({name}::text::{kind}) FROM {table}")
+        return _alter(target, [f"{retype} {name}::text::{kind}"])
+    discard = [f"ALTER COLUMN {name} DROP DEFAULT", f"{retype} NULL"]
+    caution = (
+        "because they do not convert. The sink rewrites its own rows; to keep others, repeat the source's migration"
+    )
+    if column.name in target.key:
+        return f"TRUNCATE {table}; {_alter(target, discard)} /* deletes all rows, {caution} */"
+    statement = _alter(target, _allow_nulls(db, target, [column.name]) + discard)
+    return f"{statement} /* discards the column's values, {caution} */"
 
 
 def _resolution(kind: str) -> float | None:
@@ -71,7 +98,7 @@ def is_lossy(column: Column, source_type: str) -> bool:
     """Return whether PostgreSQL would silently round the source's values to fit a column, or turn "007" into 7."""
     if source_type.startswith(("text", "character")):
         return column.type in (*INTEGERS, *FLOATS, NUMERIC)
-    kept = _resolution(column.staged)
+    kept = _resolution(column.type_name)
     needed = _resolution(source_type)
     return kept is not None and needed is not None and kept < needed
 
@@ -90,6 +117,6 @@ def remedy(db: Connection, target: Target, types: Mapping[str, str], error: psyc
     # COPY names the staged column only in the error's context.
     if match := re.search(r"COPY strandline_stage, [^:]*\bc(\d+)", details.context or ""):
         column = target.written[int(match[1])]
-        if column.staged != types[column.name]:
-            return change_type(target, column, types[column.name])
+        if column.type_name != types[column.name]:
+            return change_type(db, target, column, types[column.name])
     return None

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._sink import SinkRunner
     from strandline.postgres._sink_state import Saved
-    from strandline.postgres._target import Target
+    from strandline.postgres._target import Column, Target
 
 
 def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmark | None:
@@ -152,24 +152,35 @@ class TableSteps:
     def _check_columns(self, target: Target, types: dict[str, str]) -> None:
         existing = {column.name for column in target.columns}
         if missing := {name: kind for name, kind in types.items() if name not in existing}:
-            statement = ddl.add_columns(self._db, target, missing, self._retired(target, types))
-            raise self._error(f"the table lacks columns ({', '.join(missing)})", statement)
+            retired = self._retired(target, types)
+            problem = f"the table lacks columns ({', '.join(missing)})"
+            if len(missing) == len(retired) == 1:
+                problem += f". If this is a rename, use {ddl.rename_column(target, retired[0], *missing)}. Otherwise"
+            raise self._error(problem, ddl.add_columns(self._db, target, missing, retired, self._layout["key"]))
         for column in target.columns:
             if column.is_generated and column.name in target.key:
                 table = quoted(target.schema, target.name)
                 statement = f"ALTER TABLE {table} ALTER COLUMN {quoted(column.name)} DROP EXPRESSION"
                 raise self._error(f"the key column {column.name} is generated", statement)
         for column in target.written:
-            kind = types[column.name]
-            if not ddl.is_lossy(column, kind):
-                continue
-            problem = f"column {column.name} rounds or alters the source's {kind} values"
-            statement = ddl.change_type(target, column, kind)
-            previous = self._layout["columns"].get(column.name)
-            # Rounding may be intended in a table that was created that way, but a migration must not introduce it.
-            if previous is not None and not ddl.is_lossy(column, previous[2]):
+            self._check_type(target, column, types[column.name])
+
+    def _check_type(self, target: Target, column: Column, kind: str) -> None:
+        """Compare a column with the source's type, if either has changed since the last micro-batch."""
+        _, previous_staged, previous_kind = self._layout["columns"].get(column.name, (None, None, None))
+        if column.type_name == kind or (previous_staged, previous_kind) == (column.staged, kind):
+            return
+        is_lossy = ddl.is_lossy(column, kind)
+        if not is_lossy and previous_kind in (None, kind):
+            return
+        problem = f"column {column.name} is {column.type_name}, but {kind} in the source"
+        statement = ddl.change_type(self._db, target, column, kind)
+        if is_lossy:
+            problem += ", which rounds or alters values"
+            # That may be intended in a table that was created that way, but a migration must not introduce it.
+            if previous_kind is not None and not ddl.is_lossy(column, previous_kind):
                 raise self._error(problem, statement)
-            self._runner.log_once(statement, f"found that {problem}. To store them exactly, run {statement}")
+        self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")
 
     def _replicate(self, version: TableVersion) -> None:
         db = self._db
@@ -226,5 +237,7 @@ class TableSteps:
         replica.delete_unstaged(self._layout)
         replica.upsert_staged(retired)
         if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
-            runner.log_once("other rows", f"keeps {count:,} rows of table {self._spec.table} that {version.name} lacks")
+            kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
+            advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"
+            runner.log_once("other rows", f"{kept}, because it has not written them. {advice}")
         return written, written

@@ -36,7 +36,7 @@ WITH RECURSIVE typed AS (
 SELECT attname, type::bigint,
     format_type(CASE type WHEN 1114 THEN 1184 ELSE type END, modifier)
         || CASE attcollation WHEN 0 THEN '' ELSE ' COLLATE ' || attcollation::regcollation END,
-    typcategory = 'A', attgenerated <> '', attidentity = 'a', attnum, attnotnull
+    typcategory = 'A', attgenerated <> '', attidentity = 'a', attnum, attnotnull, format_type(type, modifier)
 FROM typed JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type AND typtype <> 'd'
 WHERE attrelid = $1::oid AND NOT attisdropped ORDER BY attnum"""
 _UNIQUE = """
@@ -57,6 +57,7 @@ class Column(NamedTuple):
     is_always_identity: bool
     number: int
     is_required: bool
+    type_name: str
 
 
 @dataclass(frozen=True)

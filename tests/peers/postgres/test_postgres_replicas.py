@@ -221,6 +221,29 @@ def test_each_recommended_statement_lets_the_sink_resume(small: Case) -> None:
         assert small.db("TABLE copy ORDER BY id") == small.db("SELECT id, NULL, w FROM t ORDER BY id")
 
 
+def test_advice_for_renames_type_drift_and_inconvertible_values(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+    small.db("CREATE TABLE copy (id int PRIMARY KEY, v int NOT NULL DEFAULT 0); INSERT INTO copy VALUES (9)")
+    sink = sink_of(small)
+    for migration, warning in [("SELECT", "TRUNCATE"), ("ALTER TABLE t ALTER v TYPE bigint", "bigint in the source")]:
+        small.after(migration)
+        follow(small, sink)
+        assert warning in caplog.messages[-1]
+        small.db(statement_in(caplog.messages[-1]))
+    small.after("ALTER TABLE t RENAME v TO w")
+    small.db(failure(sink, "RENAME COLUMN").partition(" use ")[2].partition(". Otherwise")[0])
+    for column, advice in [("w", "discards the column's values"), ("id", "deletes all rows")]:
+        small.after(f"ALTER TABLE t ALTER {column} TYPE timestamptz USING to_timestamp({column})")
+        follow(small, sink, advice)
+        assert small.db("TABLE copy ORDER BY id") == small.db("TABLE t ORDER BY id")
+
+
+def test_one_statement_follows_a_key_that_gains_a_column(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+    follow(case, refresh(case, "n", "n", {1: 5, 2: 5}), "CREATE TABLE")
+    follow(case, refresh(case, "n, id", ["n", "id"], {}), "ADD UNIQUE")
+    assert case.db("TABLE copy ORDER BY id") == [(5, 1), (5, 2)]
+    assert "may scan" not in caplog.text
+
+
 def test_a_sink_follows_a_change_of_key(case: Case, caplog: pytest.LogCaptureFixture) -> None:
     follow(case, refresh(case, "n, count(*) AS id", "n", {1: 5, 2: 5}), "CREATE TABLE")
     follow(case, refresh(case, "n, id", "id", {}), "DROP CONSTRAINT")
