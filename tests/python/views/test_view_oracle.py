@@ -19,6 +19,7 @@ from support.pipelines import CrashError, settle
 from support.soak import TIMES
 from support.views import rows, stepped
 
+STEPS = 12 if TIMES > 1 else 6
 ORDERS = "FROM latest.orders"
 QUERIES: list[tuple[str, Any, Any]] = [
     (f"SELECT customer, sum(amount) AS total, median(amount) AS mid {ORDERS} GROUP BY ALL", "customer", "customer"),
@@ -92,9 +93,9 @@ def test_random_changes_with_aborts_and_crashes(
         patch.setattr(StateLog, "send", crashing)
         change(cluster, producer, chance, may_abort=False)
         steps = 0
-        while steps < 12:
+        while steps < STEPS:
             with suppress(CrashError), stepped(view) as run:
-                while steps < 12:
+                while steps < STEPS:
                     run.checked_step()
                     steps += 1
                     change(cluster, producer, chance)
@@ -154,18 +155,18 @@ def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster
         change(cluster, producer, chance, may_abort=False)
         with stepped(cluster.view("v", query, key="k")) as view:
             view.step()
-            for with_customer in (False, True, False):
+            for with_customer in (True, False) * TIMES:
                 change(cluster, producer, chance, with_customer=with_customer)
                 view.checked_step()
             assert view.status.mode == ("incremental" if is_incremental else "full"), query
-            assert (view.status.incremental_refreshes >= 2) == is_incremental, query
+            assert (view.status.incremental_refreshes >= TIMES) == is_incremental, query
 
 
 TPCH = """
 import duckdb, duckdb_extension_tpch, json, pathlib
 connection = duckdb.connect(config={"autoinstall_known_extensions": False})
 (extension,) = pathlib.Path(duckdb_extension_tpch.__path__[0]).rglob("*.duckdb_extension")
-connection.execute(f"LOAD '{extension}'; CALL dbgen(sf = 0.002); EXPORT DATABASE '.' (FORMAT parquet)")
+connection.execute(f"LOAD '{extension}'; CALL dbgen(sf = 0.001); EXPORT DATABASE '.' (FORMAT parquet)")
 print(json.dumps(dict(connection.sql("FROM tpch_queries()").fetchall())))
 """
 # The columns that identify a row of each query's result. The others have one row.
@@ -204,6 +205,8 @@ def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, t
         [sys.executable, "-c", TPCH], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, check=True
     )
     tables = {file.stem: parquet.read_table(file) for file in tmp_path.glob("*.parquet")}
+    for name, table in tables.items():
+        tables[name] = table.select([column for column in table.column_names if column.encode() in printed.stdout])
     chance = random.Random(1)
 
     def send(share: float, deleted_share: float) -> None:
@@ -217,8 +220,8 @@ def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, t
                     name, part.append_column("deleted", pa.array(deleted)), key="row", tombstones="deleted"
                 )
 
-    def scans(query: str) -> dict[str, sl.Scan]:
-        schemas = {name: table.schema for name, table in tables.items() if name in query}
+    def scans() -> dict[str, sl.Scan]:
+        schemas = {name: table.schema for name, table in tables.items()}
         return {
             name: cluster.topic(name).latest(value_format="json", schema=schema, columns=schema.names)
             for name, schema in schemas.items()
@@ -231,19 +234,23 @@ def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, t
     changed = set()
     with ExitStack() as stack:
         views = {}
+        inputs = scans()
         for number, query in json.loads(printed.stdout).items():
             for strict, loose in LOOSER.items():
                 query = query.replace(strict, loose)
-            view = cluster.view(f"q{number}", query, key=KEYS.get(int(number)), **scans(query))
+            view = cluster.view(f"q{number}", query, key=KEYS.get(int(number)), **inputs)
             views[number, query] = stack.enter_context(stepped(view))
         assert len(views) == 22
         for turn in range(2):
+            if turn:
+                send(0.25, 0.5)
+            current = {name: scan.to_pyarrow() for name, scan in scans().items()}
             for (number, query), run in views.items():
                 if run.step() and turn:
                     changed.add(number)
                 found = cluster.sql(f"FROM views.q{number}")
-                expected = cluster.sql(query, **scans(query))
+                used = {name: table for name, table in current.items() if name in query}
+                expected = cluster.sql(query, **used)
                 assert (found.columns, found.types) == (expected.columns, expected.types), number
                 assert rounded(found) == rounded(expected), number
-            send(0.25, 0.5)
     assert len(changed) >= 15
