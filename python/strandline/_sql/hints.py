@@ -130,11 +130,16 @@ def compared_as_text(column: str, topic: str) -> str:
 
 
 def for_binding(
-    duckdb: Any, query: str, read: syntax.Reads, scans: list[NativeScan], of_auto: list[NativeScan]
+    duckdb: Any,
+    query: str,
+    read: syntax.Reads,
+    scans: list[NativeScan],
+    of_auto: list[NativeScan],
+    options: Mapping[str, Any],
 ) -> Iterator[str]:
     """Yield what may explain why DuckDB finds no column or no function for a query on these scans.
 
-    `of_auto` has those whose values have the format that "auto" has chosen.
+    `of_auto` has those whose values have the format that "auto" has chosen. `options` are the read options.
     """
     names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
     for scan in of_auto:
@@ -145,6 +150,8 @@ def for_binding(
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
     has_fields = any(content == "field" for scan in scans for _, content in scan.columns)
     if has_fields and _has_unknown_column(read, scans):
+        if "schema" in options:
+            yield "schema= applies to every topic in the query, so it must list the fields of all of them"
         yield MOVED_COLUMNS
 
 

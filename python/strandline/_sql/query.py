@@ -78,7 +78,7 @@ def sql(
         return _relation(connection, query, tables, None, params)
     except duckdb.BinderException as error:
         chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
-        if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen))]:
+        if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
             raise duckdb.BinderException("\n".join([str(error), *advice])) from None
         raise
 

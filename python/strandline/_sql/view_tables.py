@@ -42,8 +42,8 @@ class ViewState(State, total=False):
     key: list[str]
     # The query's ORDER BY, as the fields of `SortKey`.
     order: list[tuple[str, bool, bool]]
-    # The numeric columns of each input, so that a change to text is noticed across restarts.
-    numeric_inputs: dict[str, list[str]]
+    # The numeric and temporal columns of each input, so that a change to text is noticed across restarts.
+    input_types: dict[str, dict[str, str]]
     mode: Literal["incremental", "full"]
     mode_reason: str
     value_format: str

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from strandline import errors
+from strandline._base.clock import monotonic
 from strandline._jobs.origins import topic_id
 from strandline._sql.tables import quoted
 from strandline.scan import Scan, _latest as latest
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 _APPEND_BYTES = 1 << 20
 # The number of deleted keys that never justifies a reload.
 _TOLERATED_TOMBSTONES = 1_000_000
+# The pause before types are inferred again, as a multiple of the duration of the last load.
+_REINFERENCE_REST = 19
 
 
 class Input(ABC):
@@ -52,13 +55,26 @@ class Input(ABC):
         self.has_changed = False
         self.was_loaded = False
         self.read_count = 0
+        # The decoding error that forced the last reload, if one did.
+        self.decoding_error: str | None = None
+        # Whether an inferred column has become text. Removing the offending rows can restore its type.
+        self.has_degraded_types = False
+        self._has_lost_rows = False
+        self._next_reinference = 0.0
         self._pause = pause
         self._log_ranges: Ranges = {}
 
     def has_news(self, log: NativeScan) -> bool:
         """Return whether the log has changed since the last update."""
         scan = Scan(log)
-        return self._must_load(scan) or scan.ranges != self._log_ranges
+        return self._must_load(scan) or scan.ranges != self._log_ranges or self._is_reinference_due()
+
+    def _is_reinference_due(self) -> bool:
+        return self.has_degraded_types and self._has_lost_rows and monotonic() >= self._next_reinference
+
+    def _note_removed(self, count: int) -> None:
+        if count:
+            self.has_changed = self._has_lost_rows = True
 
     def _must_load(self, log: Scan) -> bool:
         if topic_id(log) != self._topic_id:
@@ -72,17 +88,22 @@ class Input(ABC):
         """Catch up with the log, keeping the `wanted` columns."""
         self.has_changed = False
         records, since = self.source.since_start(log)
-        self.was_loaded = must_load or self._must_load(Scan(log)) or not self._try_advance(records, since)
+        has_advanced = not must_load and not self._must_load(Scan(log)) and self._try_advance(records, since)
+        self.was_loaded = not has_advanced or self._is_reinference_due()
         if self.was_loaded:
+            began = monotonic()
             self._topic_id = None
             self._load(records, wanted, is_thorough=must_load)
             self.has_changed = True
+            self._has_lost_rows = False
+            self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - began)
         self._topic_id = topic_id(Scan(log))
         self._log_ranges = Scan(log).ranges
         self.ranges = Scan(records).ranges
 
     def _try_advance(self, records: NativeScan, since: int | None) -> bool:
         """Apply the new records. Return `False` if the input must be reloaded instead."""
+        self.decoding_error = None
         new_ranges = []
         moved_starts = {}
         for partition, first, end in records.ranges:
@@ -98,7 +119,10 @@ class Input(ABC):
         self.rows.compact(keep_tombstones=len(records.ranges) > 1)
         try:
             self._advance(records, records.within(new_ranges), moved_starts, since)
-        except (Outgrown, errors.InvalidRecordError, errors.OffsetOutOfRangeError):
+        except errors.InvalidRecordError as error:
+            self.decoding_error = str(error)
+            return False
+        except (Outgrown, errors.OffsetOutOfRangeError):
             return False
         return True
 
@@ -181,7 +205,7 @@ class AllRecords(Input):
             offset = quoted(OFFSET)
             conditions.append(f"{offset} < {max(starts.values())} AND {offset} < CASE {quoted(PARTITION)} {cases} END")
         for condition in conditions:
-            self.has_changed |= self.rows.remove_where(condition) > 0
+            self._note_removed(self.rows.remove_where(condition))
         self._append(new)
 
 
@@ -208,7 +232,7 @@ class LatestRecords(Input):
             index.expire(starts)
         commit = index.commit()
         self.rows.note_removed(commit.removed_rows)
-        self.has_changed |= len(commit.removed_rows) > 0
+        self._note_removed(len(commit.removed_rows))
         self._append(_added_records(records, commit))
 
     def _read_keys(self, records: NativeScan) -> bool:

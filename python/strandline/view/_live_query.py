@@ -222,8 +222,11 @@ class LiveQuery:
                 return run()
         except duckdb.BinderException as error:
             scans = [table.source.shape for table in self.inputs.values() if isinstance(table.source, TopicSource)]
-            advice = dict.fromkeys(hints.for_binding(duckdb, self.spec.text, self.read, scans, scans))
-            raise duckdb.BinderException("\n".join([str(error), *advice])) from None
+            advice = dict.fromkeys(
+                hints.for_binding(duckdb, self.spec.text, self.read, scans, scans, self.spec.options)
+            )
+            causes = [table.decoding_error for table in self.inputs.values() if table.decoding_error]
+            raise duckdb.BinderException("\n".join([str(error), *causes, *advice])) from None
 
     @contextmanager
     def _waiting_for_columns(self) -> Iterator[None]:

@@ -37,6 +37,8 @@ class Refresher:
         # The result columns and the input loads on which the plan is based.
         self._columns: list[list[str]] = []
         self._load_count = 0
+        # The largest input, if only the choice of result columns prevents grouping it.
+        self._ungrouped_largest: str | None = None
         self._obstacle = obstacle or grouping.obstacle(query.read, self.calls, query.table_names)
         candidates = {} if self._obstacle else grouping.candidates(query.read.trees[0])
         for name, query_input in query.inputs.items():
@@ -58,7 +60,11 @@ class Refresher:
         origin = "by=" if self._query.by else "GROUP BY"
         reason = f"{origin} splits {self.grouped_inputs()} into independent groups"
         others = [".".join(name) for name in self._query.inputs if name not in self.grouping.inputs]
-        return f"{reason}; a change in {' or '.join(others)} triggers a full refresh" if others else reason
+        if others:
+            reason += f"; a change in {' or '.join(others)} triggers a full refresh"
+        if self._ungrouped_largest is not None:
+            reason += f" (to avoid that for {self._ungrouped_largest}, also select and group by its join key)"
+        return reason
 
     def grouped_inputs(self) -> str:
         """Describe the grouped inputs and their grouping columns."""
@@ -104,12 +110,16 @@ class Refresher:
         """Return the groups of the largest input that defines any, shared with inputs that are joined on them."""
         inputs = self._query.inputs
         chosen = None
-        for name in sorted(inputs, key=lambda name: -len(inputs[name].rows.index)):
+        by_size = sorted(inputs, key=lambda name: -len(inputs[name].rows.index))
+        for name in by_size:
             derived = self._deriver().grouping(name) if inputs[name].rows.can_gather else None
             if chosen is None:
                 chosen = derived
             elif derived is not None and derived.columns == chosen.columns:
                 chosen.inputs.update(derived.inputs)
+        self._ungrouped_largest = None
+        if chosen is not None and by_size[0] not in chosen.inputs and inputs[by_size[0]].may_be_grouped:
+            self._ungrouped_largest = ".".join(by_size[0])
         return chosen
 
     def _use(self, chosen: Grouping | None) -> None:

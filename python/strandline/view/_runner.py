@@ -96,7 +96,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
             state = log.load() or {}
             state.pop("run", None)
             state.pop("offsets", None)
-            state.pop("numeric_inputs", None)
+            state.pop("input_types", None)
             if clear:
                 output = ResultTopic(self.spec, log)
                 output.delete(output.kept.rows()["key"])

@@ -96,6 +96,8 @@ class TopicSource(Source):
         # A start that is no time, as offsets, because "latest" would move with each step; and the id of their topic.
         self._first_offsets: tuple[str, dict[int, int]] | None = None
         self.shape: NativeScan
+        # Whether the types come from the values, rather than from a schema.
+        self.is_inferred = False
         # "key" and "value", if they were only null, so that the format "auto" had nothing to choose by.
         self._blank_parts: list[str] = []
 
@@ -130,6 +132,7 @@ class TopicSource(Source):
         """Choose the formats and the columns as `sql` does."""
         scan = self._all_columns(records)
         self.shape = reading.for_names(scan, wanted)
+        self.is_inferred = scan.is_inferred
         key_format, value_format = scan.formats
         has_key = any(content == "key" for _, content in self.shape.columns)
         unknown = ["key"] * (has_key and key_format == "binary") + ["value"] * (value_format == "binary")

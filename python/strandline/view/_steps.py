@@ -48,7 +48,7 @@ class Steps:
         self._lacks_records = False
         self._state: ViewState = runner.ownership.load(log) or {}
         self._state["run"] = runner.id
-        self._numeric_columns = view_warnings.NumericColumns(self._state.get("numeric_inputs", {}))
+        self._type_changes = view_warnings.TypeChanges(self._state.get("input_types", {}))
         log.commit(self._state)
         log.settle_all()
         runner.note_id_saved()
@@ -119,13 +119,16 @@ class Steps:
 
     def _refresh(self, began: float, *, is_full: bool) -> None:
         self._query.update()
-        for warning in self._numeric_columns.changes(self._query):
+        for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._runner.title, warning)
         if not is_full and self._refresh_groups():
             self._pace.note_step(began, monotonic(), None)
             return
         query_began = monotonic()
-        result = self._checked_whole() if self._is_first and self._spec.by else self._query.whole()
+        try:
+            result = self._checked_whole() if self._is_first and self._spec.by else self._query.whole()
+        except duckdb.BinderException as error:
+            raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
         duration = monotonic() - query_began
         self._write_whole(result)
         self._pace.note_step(began, monotonic(), duration)
@@ -245,7 +248,7 @@ class Steps:
             "order": list(refresher.ordering.keys),
             "value_format": self._spec.value_format,
             "offsets": by_topic(offsets),
-            "numeric_inputs": self._numeric_columns.by_input,
+            "input_types": self._type_changes.expected,
             "mode": refresher.mode,
             "mode_reason": refresher.reason,
         }

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from strandline.view._sources import OFFSET, PARTITION, TopicSource
+from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, TopicSource
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from strandline.view._inputs import Input
     from strandline.view._live_query import LiveQuery
     from strandline.view._refresh import Refresher
     from strandline.view._specs import ViewSpec
@@ -36,39 +37,51 @@ def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Ite
         yield "order", f"{problem}: select that value as a column, or sort when you read the view"
 
 
-class NumericColumns:
-    """Detects input columns that change from numeric to text, which changes the meaning of `max` and `<`."""
+class TypeChanges:
+    """Detects numeric and temporal input columns that become text, which changes the meaning of `max` and `<`."""
 
-    def __init__(self, saved: dict[str, list[str]]) -> None:
-        """Start from the numeric columns of each input as of the last checkpoint."""
-        self.by_input = saved
+    def __init__(self, saved: dict[str, dict[str, str]]) -> None:
+        """Start from the `expected` types of the last checkpoint."""
+        # "numeric" or "temporal", by input and column. An inferred column keeps its entry while it is text.
+        self.expected = saved
+        # The warnings that apply to the inputs as last loaded.
+        self.current: list[str] = []
         self._load_count = 0
 
-    def changes(self, query: LiveQuery) -> list[str]:
-        """Return a warning for each column that has become text since the last call."""
+    def detect(self, query: LiveQuery) -> list[str]:
+        """Mark the inputs whose types have degraded, and return the warnings that are new since the last call."""
         if query.load_count == self._load_count:
             return []
         self._load_count = query.load_count
-        used = query.read.columns
-        previous = self.by_input
-        self.by_input = {}
-        warnings = []
-        for name, query_input in query.inputs.items():
-            table = ".".join(name)
-            fields = [field for field in query_input.schema if used is None or field.name.lower() in used]
-            types = dict(_leaves(field for field in fields if field.name not in (PARTITION, OFFSET)))
-            self.by_input[table] = [path for path, kind in types.items() if _is_numeric(kind)]
-            for path in previous.get(table, ()):
-                if path in types and types[path] in _TEXT_TYPES:
-                    warnings.append(_became_text(table, path, is_topic=isinstance(query_input.source, TopicSource)))
-        return warnings
+        reported = self.current
+        self.current = []
+        tables = {".".join(name): query_input for name, query_input in query.inputs.items()}
+        self.expected = {table: self._compare(table, tables[table], query.read.columns) for table in tables}
+        return [warning for warning in self.current if warning not in reported]
+
+    def _compare(self, table: str, query_input: Input, used: frozenset[str] | None) -> dict[str, str]:
+        source = query_input.source
+        is_inferred = isinstance(source, TopicSource) and source.is_inferred
+        fields = [field for field in query_input.schema if used is None or field.name.lower() in used]
+        previous = self.expected.get(table, {})
+        expected = {}
+        query_input.has_degraded_types = False
+        for path, kind in _leaves(field for field in fields if field.name not in (PARTITION, OFFSET, TIMESTAMP)):
+            if _is_numeric(kind) or pa.types.is_temporal(kind):
+                expected[path] = "numeric" if _is_numeric(kind) else "temporal"
+            elif path in previous and kind in _TEXT_TYPES:
+                self.current.append(_became_text(table, path, previous[path], is_inferred=is_inferred))
+                if is_inferred:
+                    expected[path] = previous[path]
+                    query_input.has_degraded_types = True
+        return expected
 
 
-def _became_text(table: str, column: str, *, is_topic: bool) -> str:
-    problem = f"column {json.dumps(column)} of {table} changed from numeric to text, so it is compared alphabetically"
-    advice = "convert it with TRY_CAST(... AS DOUBLE) in the query"
-    if is_topic:
-        advice += ', or declare the fields with schema= and pass errors="null"'
+def _became_text(table: str, column: str, was: str, *, is_inferred: bool) -> str:
+    problem = f"column {json.dumps(column)} of {table} changed from {was} to text, so it is compared alphabetically"
+    advice = "convert it with TRY_CAST in the query"
+    if is_inferred:
+        advice += ', or declare the fields of all input topics with schema= and pass errors="null"'
     return f"{problem}: {advice}"
 
 

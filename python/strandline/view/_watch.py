@@ -13,7 +13,7 @@ from strandline._sql.tables import NotReady
 from strandline.view._live_query import LacksRecords, LiveQuery
 from strandline.view._pace import Pace
 from strandline.view._sources import JobSource
-from strandline.view._warnings import NumericColumns
+from strandline.view._warnings import TypeChanges
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +38,7 @@ def _job_tables(query: LiveQuery) -> dict[Name, Found]:
 def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterator[pa.Table]:
     """Yield the first `limit` rows of the result whenever they have changed."""
     pace = Pace(_EVERY)
-    numeric_columns = NumericColumns({})
+    type_changes = TypeChanges({})
     shown = None
     stale_tables: set[Name] = set()
     next_stale_check = monotonic()
@@ -51,7 +51,7 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(began):
                     query.update()
-                    for warning in numeric_columns.changes(query):
+                    for warning in type_changes.detect(query):
                         warnings.warn(warning, stacklevel=1)
                     query_began = monotonic()
                     rows = query.whole().rows.slice(0, limit)

@@ -187,7 +187,7 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
         topic = cluster.create_topic("t", num_partitions=2)
         owner = OWNERS[parameter.owner](cluster)
         # In SQL, another object is a table with that name.
-        wrong = ["one"] if parameter.function == "sql" else object()
+        wrong = ["one"] if parameter.function in ("sql", "view") and parameter.name == "partitions" else object()
         with pytest.raises(TypeError, match=f"^(an item of )?{parameter.name} is (object|'one'): it must be {takes}"):
             call(parameter, cluster, owner, wrong)
         for value in spellings(topic):

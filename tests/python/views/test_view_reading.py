@@ -2,11 +2,13 @@
 
 from typing import Any
 
+import duckdb
 import pyarrow as pa
 import pytest
 
 import strandline as sl
 from strandline._sql import job_tables
+from strandline.view import _inputs
 from support.views import put, rows, stepped
 
 TOTALS = "SELECT shop, sum(amount) AS total FROM latest.sales s GROUP BY ALL"
@@ -87,6 +89,41 @@ def test_a_column_that_becomes_text_is_reported_and_the_advice_works(
     fixed = cluster.view("running", query, schema={"amount": "int64"}, errors="null")
     fixed.run(until="latest")
     assert fixed.to_pandas()["top"].to_list() == [90]
+
+
+def test_a_column_recovers_its_type_when_the_bad_value_is_replaced(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_inputs, "_REINFERENCE_REST", 0)
+    with stepped(cluster.view("v", "SELECT max(amount) AS top FROM latest.sales")) as view:
+        view.step()
+        put(cluster, "sales", {"west": {"amount": "NA"}})
+        assert view.step() == [({}, {"top": "NA"})]
+        put(cluster, "sales", {"west": {"amount": 100}})
+        assert view.step() == [({}, {"top": 100})]
+
+
+@pytest.mark.parametrize(
+    ("value", "cause"), [({"day": ""}, "changed from temporal to text"), ("ping", "offset 1 of days-0")]
+)
+def test_a_record_that_breaks_the_query_is_explained(cluster: sl.Cluster, value: Any, cause: str) -> None:
+    put(cluster, "days", {1: {"day": "2026-01-02"}})
+    with stepped(cluster.view("v", "SELECT max(year(day)) FROM days", parse_dates=True)) as view:
+        view.step()
+        put(cluster, "days", {2: value})
+        with pytest.raises(duckdb.BinderException, match=cause):
+            view.step()
+
+
+def test_a_join_explains_its_schema_and_its_full_refreshes(cluster: sl.Cluster) -> None:
+    put(cluster, "shops", {"east": {"shop": "east", "city": "Oslo"}})
+    rest = "city, sum(amount) FROM sales JOIN shops USING (shop) GROUP BY ALL"
+    with pytest.raises(sl.JobError, match="schema= applies to every topic"):
+        cluster.view("v", f"SELECT {rest}", schema={"shop": "string", "amount": "int64"}).run(until="latest")
+    status = cluster.view("v", f"SELECT {rest}").run(until="latest")
+    assert "for sales, also select and group by its join key" in str(status.mode_reason)
+    status = cluster.view("v", f"SELECT shop, {rest}").run(until="latest")
+    assert "splits sales (shop)" in str(status.mode_reason)
 
 
 @pytest.mark.parametrize("value_format", ["json", "avro"])
