@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Generic, Literal
 
-from strandline._jobs import registry
+from strandline._jobs import registry, upstream
 from strandline._jobs.identity import JobId
 from strandline._jobs.run import Run, halt, running_here
 from strandline._jobs.runner import StatusT
@@ -79,8 +79,15 @@ class BaseJob(ABC, Generic[StatusT]):
         if until not in (None, "latest", "end"):
             sentence = f'until is {until!r}: it must be "latest", "end" or None'
             raise ValueError(sentence)
+        return self._run(until, lists_failure=False)
+
+    def _run(self, until: str | None, *, lists_failure: bool) -> StatusT:
         self._stop_earlier()
-        return self._new_runner(until).run()
+        runner = self._new_runner(until)
+        runner.lists_failure = lists_failure
+        status = runner.run()
+        upstream.check_inputs(runner.client, runner.job, runner.describe().inputs, must_be_current=False)
+        return status
 
     def start(self) -> Run[StatusT]:
         """Run the job in a background thread, replacing an earlier run in this process.
@@ -117,7 +124,8 @@ class BaseJob(ABC, Generic[StatusT]):
         Parameters
         ----------
         outputs : bool, default False
-            Also delete its output topics and rejected rows. Files and database tables are never deleted.
+            Also delete its rejected rows and output topics, including other producers' records in them. Files and
+            database tables are never deleted.
 
         Raises
         ------

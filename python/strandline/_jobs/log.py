@@ -173,10 +173,10 @@ class StateLog(Generic[StateT]):
         # The run whose positions are committed; a reset has none.
         self.runner: BaseRunner[Any] | None = None
         self.create(job.state_topic, partitions=1, config=STATE_CONFIGS)
-        self.check_compacted(job.state_topic)
         self.state_topic_id = self._find_state_topic_id()
         # Checked before the producer fences whichever job has this name.
         checkpoint = _checkpoint_of(job, client)
+        self.check_compacted(job.state_topic)
         if checkpoint is not None and "positions" not in checkpoint and self._inputs:
             tag_legacy_offsets(client, job)
         with ExitStack() as stack:
@@ -203,7 +203,8 @@ class StateLog(Generic[StateT]):
             policy = topics.once_known(self.client.topic(topic).configs, self.pause)["cleanup.policy"].value
             if policy != "compact":
                 sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
-                raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there")
+                advice = "If the topic serves another purpose, rename the job instead"
+                raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there. {advice}")
 
     def create(self, topic: str, **options: Any) -> None:
         """Create a topic with these options of `create_topic`, unless it exists.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
+from strandline._jobs import upstream
 from strandline._jobs.display import html_table
 from strandline._jobs.health import RETRY
 from strandline._jobs.runner import StatusT
@@ -157,9 +158,10 @@ class Run(Generic[StatusT]):
         TimeoutError
             If the job has not caught up in time. It keeps running.
         JobError
-            If the job fails or is stopped first.
+            If the job fails or is stopped first, or an upstream job is failed or lost.
         """
         seconds = None if timeout is None else convert.seconds("timeout", timeout)
+        runner = self._runner
         cancelled = threading.Event()
         result: Future[None] = Future()
 
@@ -167,6 +169,7 @@ class Run(Generic[StatusT]):
             try:
                 for run in self._with_upstream(set()):
                     run._catch_up(cancelled)
+                upstream.check_inputs(runner.client, runner.job, runner.describe().inputs, must_be_current=True)
                 result.set_result(None)
             except BaseException as error:  # the caller raises it
                 result.set_exception(error)
@@ -175,7 +178,6 @@ class Run(Generic[StatusT]):
         threading.Thread(target=work, name="strandline-catch-up", daemon=True).start()
         try:
             if not wait([result], seconds).done:
-                runner = self._runner
                 cause = runner.health.error or runner.status.waits_for
                 state = runner.state if cause is None else f"{runner.state}: {cause}"
                 raise TimeoutError(f"{runner.title} did not catch up within {seconds:g} s ({state})")

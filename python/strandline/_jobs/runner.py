@@ -349,7 +349,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             outputs=[redact(name) for name in description.outputs],
             partitions=description.partitions,
             rejected=description.rejected,
-            error=error and redact(error, description.secrets),
+            error=error and redact(error.removeprefix(f"{self.title} failed: "), description.secrets),
             waits_for=status.waits_for and redact(status.waits_for, description.secrets),
             host=socket.gethostname(),
             query=description.query and redact(description.query, description.secrets, _QUERY_LIMIT),

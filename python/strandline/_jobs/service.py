@@ -92,7 +92,7 @@ def _run_once(jobs: dict[str, BaseJob[Any]], until: Literal["latest", "end"], *,
     exit_code = 0
     for name, job in jobs.items():
         try:
-            print(f"{name}: {job.run(until=until)}")
+            print(f"{name}: {job._run(until, lists_failure=True)}")
         except Exception as error:
             if not keep_going:
                 raise

@@ -71,9 +71,9 @@ def test_another_kind_is_rejected_before_it_fences(cluster: sl.Cluster, tmp_path
     assert other.run(until="latest").written == 4
 
 
-@pytest.mark.parametrize("value", ["open", {"open": True}, None])
-def test_a_users_state_topic_is_not_a_job(cluster: sl.Cluster, tmp_path: Path, value: Any) -> None:
-    topic = cluster.create_topic("billing-state", cleanup_policy="compact")
+@pytest.mark.parametrize(("value", "policy"), [("open", "delete"), ({"open": True}, "compact"), (None, "compact")])
+def test_a_users_state_topic_is_not_a_job(cluster: sl.Cluster, tmp_path: Path, value: Any, policy: str) -> None:
+    topic = cluster.create_topic("billing-state", cleanup_policy=policy)
     cluster.producer().send("billing-state", value, key="billing").result()
     assert not cluster.jobs()
     with pytest.raises(sl.JobError, match="not found"):
@@ -90,6 +90,12 @@ def test_group_offsets_do_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
     with pytest.raises(sl.JobError, match="no view has written"):
         cluster.view("billing", COUNT).run()
     assert cluster.topics() == ["billing", "orders"]
+
+
+def test_an_output_is_not_deleted_under_a_running_reader(cluster: sl.Cluster) -> None:
+    cluster.view("count", COUNT).run(until="latest")
+    with cluster.view("copy", "FROM views.count").start(), pytest.raises(sl.JobError, match='job "copy" is reading'):
+        cluster.delete_job("count", outputs=True)
 
 
 def test_a_shared_output_survives_and_its_readers_stop_waiting(cluster: sl.Cluster) -> None:

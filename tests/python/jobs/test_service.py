@@ -9,6 +9,7 @@ from urllib.request import urlopen
 import pytest
 
 import strandline as sl
+from strandline._jobs import service
 from strandline._jobs.supervisor import Supervisor
 from support.jobs import listed
 from support.waiting import until
@@ -66,6 +67,15 @@ def test_a_job_fails_alone_and_is_restarted(tmp_path: Path) -> None:
                 process.terminate()
         assert process.returncode == 0
         assert [job["state"] for job in cluster.jobs()] == ["stopped", "stopped"]
+
+
+def test_until_runs_every_job_and_lists_a_first_failure() -> None:
+    with sl.Cluster() as cluster:
+        cluster.producer().send("orders", {"n": 1}).result()
+        missing = cluster.view("a", "SELECT count(*) FROM missing")
+        working = cluster.view("b", "SELECT count(*) FROM orders")
+        assert service._run_once({"a": missing, "b": working}, "latest", keep_going=True) == 1
+        assert [job["state"] for job in cluster.jobs()] == ["failed", "stopped"]
 
 
 @pytest.mark.parametrize("event", ["taken it over", "deleted"])

@@ -97,6 +97,17 @@ def test_a_stale_read_names_the_upstream_job(cluster: sl.Cluster, caplog: pytest
     assert "'none'" in message
 
 
+def test_a_job_reports_an_upstream_job_that_failed_earlier(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    fail_total(cluster)
+    double = cluster.view("double", "SELECT 2 * total AS n FROM views.total")
+    double.run(until="latest")
+    assert "the output of view 'double' may be stale: upstream view 'total' has failed" in caplog.text
+    with double.start() as run, pytest.raises(sl.JobError, match="upstream view 'total' has failed"):
+        run.catch_up(timeout=60)
+
+
 def test_a_watched_query_warns(cluster: sl.Cluster) -> None:
     fail_total(cluster)
     words = [sys.executable, "-m", "strandline", "sql", "--watch", "FROM views.total", "-b", cluster.bootstrap_servers]

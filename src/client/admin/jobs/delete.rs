@@ -57,7 +57,7 @@ impl Deletion {
             let host = job.report.host.as_deref().unwrap_or("another host");
             return Err(DeleteError::Rejected(format!(
                 "cannot delete {title} while it is {state} on {host}: stop it first (a killed job can be deleted once \
-                 it is listed as lost)"
+                 it is listed as lost, within 30 s)"
             )));
         }
         let mut topics = Vec::from_iter(job.owned.changelogs.iter().cloned());
@@ -70,6 +70,13 @@ impl Deletion {
                     "cannot delete the outputs of {title}: job {:?} also writes topic {output:?}. Delete the job \
                      without its outputs",
                     writer.name
+                )));
+            }
+            let is_reading = |other: &&Job| other.report.state.is_active() && other.report.inputs.contains(output);
+            if with_outputs && let Some(reader) = others.iter().find(is_reading) {
+                return Err(DeleteError::Rejected(format!(
+                    "cannot delete the outputs of {title}: job {:?} is reading topic {output:?}. Stop that job first",
+                    reader.name
                 )));
             }
             if with_outputs {
