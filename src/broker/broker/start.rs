@@ -385,10 +385,17 @@ impl Broker {
             let tables = OptionFuture::from(self.tables.clone().map(|tables| tables.drain()));
             let segments = self.partitions.remote_segments.as_ref();
             let segments = OptionFuture::from(segments.map(|segments| segments.drain(&self.partitions)));
+            let draining = async {
+                if let (_, Some(())) = futures_util::future::join(tables, segments).await {
+                    // The first retention check runs before the broker knows which segments are uploaded.
+                    let (replicas, now) = (self.partitions.replicas.clone(), self.node.clock.now());
+                    self.node.shutdown.blocking(move || replicas.drop_tiered_copies_of_earlier_runs(now)).await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = self.node.shutdown.begun() => {}
-                _ = futures_util::future::join(tables, segments) => {}
+                () = draining => {}
                 () = self.node.socket_clock.sleep(DRAINING) => tracing::warn!(
                     node = self.node.id,
                     "Iceberg commits or segment uploads did not finish within {DRAINING:?}: they resume after a restart"

@@ -318,6 +318,14 @@ impl ReplicaManager {
         }
     }
 
+    /// Applies local retention to the uploaded segments of earlier runs. This deletes no records.
+    pub fn drop_tiered_copies_of_earlier_runs(&self, now: Timestamp) {
+        self.enforce_retention_below(now, |partition| {
+            let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
+            if is_tiered { partition.high_watermark().min(partition.initial_end) } else { 0 }
+        });
+    }
+
     fn enforce_retention_below(&self, now: Timestamp, limit: fn(&Partition) -> Offset) {
         let saved_starts = self.save_tiered_starts().unwrap_or_else(|error| {
             tracing::warn!(%error, "could not write a checkpoint");

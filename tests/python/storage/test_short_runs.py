@@ -60,3 +60,14 @@ def test_shutdown_uploads_closed_segments_without_expiring_them(tmp_path: Path) 
         cluster.create_topic("visits", remote_storage_enable=True, segment_bytes="1MiB")
         load_history(cluster, 600_000)
     assert sl.open_log(tmp_path).topic("visits").ranges == {0: (0, 9)}
+
+
+def test_shutdown_drops_local_copies_of_segments_from_earlier_runs(tmp_path: Path) -> None:
+    tiering: dict[str, Any] = {"remote_log_storage_system_enable": True, "object_store_url": str(tmp_path / "store")}
+    with sl.Cluster(tmp_path / "data", clock="manual", **tiering) as cluster:
+        cluster.create_topic("visits", remote_storage_enable=True, segment_bytes="1MiB")
+        load_history(cluster, 600_000)
+    assert sl.open_log(tmp_path / "data").topic("visits").ranges == {0: (0, 10)}
+    sl.Cluster(tmp_path / "data", clock="manual", **tiering).close()
+    assert sl.open_log(tmp_path / "data").topic("visits").ranges == {0: (9, 10)}
+    assert sl.open_log(tmp_path / "store").topic("visits").ranges == {0: (0, 9)}
