@@ -3,41 +3,55 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from strandline._strandline import NativeObjects
 
-if TYPE_CHECKING:
-    from strandline.export._specs import ExportSpec
-
 _TRUE = ("1", "true", "on", "yes", "y")
-#: With these variables deltalake assumes a role, which requires its AWS SDK.
-_ROLE_VARIABLES = ("AWS_IAM_ROLE_ARN", "AWS_S3_ASSUME_ROLE_ARN")
+#: The variables of deltalake features that require its AWS SDK.
+_SDK_VARIABLES = ("AWS_IAM_ROLE_ARN", "AWS_S3_ASSUME_ROLE_ARN", "AWS_FORCE_CREDENTIAL_LOAD", "AWS_S3_LOCKING_PROVIDER")
 
 
 class DeltaOptions:
-    """The options of one Delta target."""
+    """The options of one Delta target, whose URL is `None` if it is local."""
 
-    def __init__(self, spec: ExportSpec) -> None:
+    def __init__(self, url: str | None, storage_options: dict[str, str]) -> None:
         """Choose the source of credentials. Raises `ValueError` if there is none, before deltalake looks for any."""
-        self._target = urlsplit(spec.target) if spec.is_in_cloud else None
-        self._objects = NativeObjects(spec.target, spec.storage_options) if spec.is_in_cloud else None
-        self._allows_metadata = spec.storage_options.get("machine_identity") == "true"
+        self._target = urlsplit(url) if url else None
+        self._objects = NativeObjects(url, storage_options) if url else None
+        self._allows_metadata = storage_options.get("machine_identity") == "true"
 
     def current(self) -> dict[str, str] | None:
         """Return the options with credentials that are valid now, or `None` for a local table."""
         if self._target is None or self._objects is None:
             return None
         options = self._objects.resolved_options()
-        needs_sdk = any(name in os.environ for name in _ROLE_VARIABLES) or _is_true(options, "aws_s3_express")
-        if self._target.scheme.startswith("s3") and not (self._allows_metadata or needs_sdk):
+        if self._allows_metadata or not self._target.scheme.startswith("s3"):
+            return options
+        sdk_features = [name for name in _SDK_VARIABLES if name in os.environ]
+        if _is_true(options, "aws_s3_express") and "aws_endpoint" not in options:
+            sdk_features.append("aws_s3_express")
+        if sdk_features:
+            _check_sdk_avoids_metadata(sdk_features[0])
+        else:
             # Without an endpoint, deltalake starts the AWS SDK, which asks instance metadata for a region.
             host = f"s3.{options['aws_region']}.amazonaws.com"
             if _is_true(options, "aws_virtual_hosted_style_request"):
                 host = f"{self._target.netloc}.{host}"
             options.setdefault("aws_endpoint", f"https://{host}")
         return options
+
+
+def _check_sdk_avoids_metadata(feature: str) -> None:
+    """Raise `ValueError` unless the environment keeps deltalake's AWS SDK from querying instance metadata."""
+    is_disabled = os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true"
+    has_region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
+    has_key = os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY")
+    if not is_disabled and not (has_region and has_key):
+        raise ValueError(
+            f"with {feature}, deltalake may query instance metadata: set AWS_EC2_METADATA_DISABLED=true in the "
+            "environment to prevent that, or add machine_identity=true to storage_options to allow it"
+        )
 
 
 def _is_true(options: dict[str, str], name: str) -> bool:

@@ -76,7 +76,7 @@ class DeltaStore:
     def __init__(self, spec: ExportSpec) -> None:
         """Open the table."""
         self._spec = spec
-        self._options = DeltaOptions(spec)
+        self._options = DeltaOptions(spec.target if spec.is_in_cloud else None, spec.storage_options)
         self._table = self._open()
         # The marks that were read or written, and on which the next commit relies.
         self._marks: dict[str, int | None] = {}

@@ -11,6 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline.errors import KafkaStorageError
+from strandline.export._delta_options import DeltaOptions
 from support.lakes import Lake
 from support.memory_s3 import MemoryS3, memory_s3
 from support.waiting import until
@@ -30,6 +31,8 @@ def s3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryS3]:
     (tmp_path / ".aws").mkdir()
     with memory_s3() as server:
         monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
+        # If deltalake ever gets no credentials, its fallback must stay on loopback too.
+        monkeypatch.setenv("AWS_METADATA_ENDPOINT", server.url)
         yield server
 
 
@@ -97,6 +100,40 @@ def test_a_running_export_picks_up_renewed_credentials(s3: MemoryS3, format: str
             until("the second row is exported", lambda: export.status().written == 2)
     assert s3.signers[0][0] == "first"
     assert s3.signers[-1][0] == "second"
+
+
+def test_a_delta_export_uses_a_credential_process(s3: MemoryS3) -> None:
+    write_process(printing("process"))
+    with sl.Cluster() as cluster:
+        lake = Lake(cluster, "s3://shop/lake", "delta")
+        lake.send([1])
+        assert lake.run(storage_options={"aws_endpoint": s3.url}).written == 1
+    assert set(s3.signers) == {("process", "us-east-1")}
+
+
+@pytest.mark.parametrize("incomplete", [None, "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"])
+def test_deltalake_gets_no_options_without_credentials(
+    s3: MemoryS3, monkeypatch: pytest.MonkeyPatch, incomplete: str | None
+) -> None:
+    if incomplete:
+        monkeypatch.setenv(incomplete, s3.url)
+    with pytest.raises(ValueError, match="machine_identity=true"):
+        DeltaOptions(URL, {})
+
+
+def test_the_options_for_deltalake_leave_nothing_to_instance_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+    # This only computes options, and sends no request.
+    write_profile("first")
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    monkeypatch.delenv("AWS_EC2_METADATA_DISABLED")
+    options = DeltaOptions(URL, {})
+    expected = {"aws_access_key_id": "first", "aws_secret_access_key": "fake", "aws_region": "us-east-1"}
+    assert options.current() == {**expected, "aws_endpoint": "https://s3.us-east-1.amazonaws.com"}
+    monkeypatch.setenv("AWS_IAM_ROLE_ARN", "role")
+    with pytest.raises(ValueError, match="set AWS_EC2_METADATA_DISABLED=true"):
+        options.current()
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    assert options.current() == expected
 
 
 def test_dynamic_credentials_replace_only_rejected_ones(s3: MemoryS3) -> None:
