@@ -11,7 +11,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 use strandline_client::producer::Bulk;
 use strandline_client::producer::bulk::BulkReport;
-use strandline_client::producer::failures::FailedRecords;
 use strandline_codecs::Error;
 use strandline_codecs::declared::{Declared, EncodedValues, Fit};
 use strandline_common::ids::Timestamp;
@@ -302,12 +301,15 @@ impl Table {
         if let Some(age) = inner.retention.claim(&inner.source, &topic.name, oldest) {
             warnings.splice(..0, thread.wait(Box::pin(inner.retention.check(&inner.source, &topic.name, age)))?);
         }
-        Ok((topic.name.clone(), sender.into_report(), oldest, warnings))
+        let report = sender.into_report();
+        let now = producer.network().connector().clock.monotonic();
+        let summary = report.summary(topic.name.clone()).filter(|_| producer.failures().allow_summary(now));
+        Ok((summary, report, oldest, warnings))
     }
 }
 
-/// The topic, the results of the rows, their oldest timestamp, and the warnings.
-type Sent = (Arc<str>, BulkReport, Option<Timestamp>, Vec<String>);
+/// The failure summary to log, the results of the rows, their oldest timestamp, and the warnings.
+type Sent = (Option<String>, BulkReport, Option<Timestamp>, Vec<String>);
 
 /// Why a table was not sent to its end. It becomes an exception only where the GIL is held.
 enum Stopped {
@@ -440,13 +442,12 @@ pub(crate) fn _first_misfit(
 }
 
 /// Returns the result. Failed rows are logged too, as by `flush`, because a program may not look at it.
-fn report(py: Python<'_>, (topic, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
+fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
     oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
     source::warn(py, &warnings)?;
-    if let Some((row, error)) = report.first_cause() {
+    if let Some(summary) = summary {
         report.mark_observed();
-        let failed = FailedRecords { topic, count: report.failed.len() as u64, error: error.clone() };
-        log::now(py, log::Level::Error, &format!("send_table: {failed} (row {row})"))?;
+        log::now(py, log::Level::Error, &format!("send_table: {summary}"))?;
     }
     let partitions = PyDict::new(py);
     for (partition, written) in &report.written {

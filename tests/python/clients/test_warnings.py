@@ -229,6 +229,20 @@ def test_send_table_logs_rejected_rows_while_it_runs(cluster: sl.Cluster, small:
     asyncio.run(main())
 
 
+def test_send_table_logs_each_reason_and_is_rate_limited(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], log: Log
+) -> None:
+    topic = new_topic(cleanup_policy="compact", max_message_bytes=200)
+    table = pa.table({"key": [None, "a"], "value": ["", "x" * 1000]})
+    with cluster.producer() as producer:
+        for _ in range(8):
+            producer.send_table(topic, table, key="key", value="value")
+    summaries = [line for line in log.lines if line.startswith("send_table")]
+    assert len(summaries) == 5
+    assert re.search("2 records .*without key.*row 0.*1 of them.*MESSAGE_TOO_LARGE.*row 1", summaries[0])
+    log.wait_for("^topic .*MESSAGE_TOO_LARGE")
+
+
 def test_closing_the_client_logs_a_failed_delivery_that_was_kept(
     cluster: sl.Cluster, small: sl.Topic, log: Log
 ) -> None:

@@ -18,6 +18,7 @@ use strandline_common::ids::Offset;
 use super::accumulator::{Hurry, Patience, Refused, TopicQueues};
 use super::batch_size::BatchSize;
 use super::delivery::BatchDelivery;
+use super::failures::{FailedRecords, is_same_kind};
 use super::{Delivery, Producer, Record};
 use crate::{ClientError, Result};
 
@@ -55,6 +56,22 @@ impl BulkReport {
         for delivery in &self.deliveries {
             delivery.result();
         }
+    }
+
+    /// Describes the failures in one line: their total, and an example of each kind of error.
+    pub fn summary(&self, topic: Arc<str>) -> Option<String> {
+        let (first_row, first_error) = self.first_cause()?;
+        let mut others: Vec<(u64, &ClientError, usize)> = Vec::new();
+        for (row, error) in self.failed.iter().filter(|(_, error)| !is_same_kind(error, first_error)) {
+            match others.iter_mut().find(|(_, known, _)| is_same_kind(known, error)) {
+                Some((_, _, count)) => *count += 1,
+                None => others.push((*row, error, 1)),
+            }
+        }
+        let total = FailedRecords { topic, count: self.failed.len() as u64, error: first_error.clone() };
+        let mut parts = vec![format!("{total} (row {first_row})")];
+        parts.extend(others.iter().map(|(row, error, count)| format!("{count} of them: {error} (row {row})")));
+        Some(parts.join("; "))
     }
 
     /// Returns the first record that failed on its own account, or else the first failed record.

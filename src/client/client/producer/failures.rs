@@ -18,6 +18,9 @@ pub const OBSERVATION_WINDOW: Duration = Duration::from_secs(1);
 const BURST: Duration = Duration::from_millis(500);
 /// The minimum time between two periodic reports.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// How many bulk sends may log their own summary within the window.
+const MAX_SUMMARIES: usize = 5;
+const SUMMARY_WINDOW: Duration = Duration::from_secs(60);
 
 /// Records of one topic that failed with the same kind of error.
 #[derive(Debug, Clone)]
@@ -46,6 +49,8 @@ pub struct Failures {
     /// Each batch with the time of its failure, oldest first.
     batches: Vec<(Duration, Arc<BatchDelivery>)>,
     not_before: Duration,
+    /// When recent summaries were logged.
+    summaries: Vec<Duration>,
 }
 
 impl Failures {
@@ -71,6 +76,16 @@ impl Failures {
         }
         self.not_before = now + LOG_INTERVAL;
         self.take(|failed_at, _| failed_at + OBSERVATION_WINDOW <= now)
+    }
+
+    /// Returns whether a bulk send may log a summary. Otherwise it must leave its failures to the periodic report.
+    pub fn allow_summary(&mut self, now: Duration) -> bool {
+        self.summaries.retain(|logged_at| now < *logged_at + SUMMARY_WINDOW);
+        let is_allowed = self.summaries.len() < MAX_SUMMARIES;
+        if is_allowed {
+            self.summaries.push(now);
+        }
+        is_allowed
     }
 
     /// Takes all unobserved failures.
@@ -113,7 +128,7 @@ pub(super) fn log(report: Vec<FailedRecords>) {
     }
 }
 
-fn is_same_kind(left: &ClientError, right: &ClientError) -> bool {
+pub(super) fn is_same_kind(left: &ClientError, right: &ClientError) -> bool {
     discriminant(left) == discriminant(right) && left.code() == right.code()
 }
 

@@ -116,6 +116,10 @@ impl Partitions {
             Some(first) => first.clone(),
             None => ClientError::with_message(code, context, result.error_message.as_deref()),
         };
+        if code == ErrorCode::MESSAGE_TOO_LARGE {
+            // Larger batches were split, so the only record is at fault.
+            culprits.insert(0, error.clone());
+        }
         if culprits.is_empty() || leaves_open(&error) {
             self.unwritten(now, slot, ready, error);
         } else {
@@ -125,11 +129,13 @@ impl Partitions {
 
     /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with `collateral`.
     fn remove_invalid(&mut self, slot: usize, ready: Ready, collateral: ClientError, culprits: Culprits) {
+        if self.config.transactional.is_none() {
+            self.all[slot].note_hole(&ready, collateral.clone());
+        }
         if self.config.transactional.is_some() || !self.all[slot].can_resend(&ready) {
             let error = if ready.may_be_written { uncertain(&collateral) } else { collateral };
             return self.give_up(slot, ready, error, culprits);
         }
-        self.all[slot].note_hole(&ready, collateral.clone());
         if culprits.len() == ready.count as usize {
             return self.give_up(slot, ready, collateral, culprits);
         }

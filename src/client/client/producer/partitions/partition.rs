@@ -381,7 +381,7 @@ impl Partition {
         !ready.may_be_written && (ready.is_numbered() || ready.order == self.last_sent)
     }
 
-    /// Notes that the log will never contain the sequence numbers of this batch.
+    /// Notes that this batch will not be resent with its sequence numbers, because it contains invalid records.
     pub(super) fn note_hole(&mut self, ready: &Ready, error: ClientError) {
         if ready.is_numbered() && self.hole_before(ready).is_none() {
             self.hole = Some((ready.order, error));

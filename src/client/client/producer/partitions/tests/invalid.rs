@@ -81,3 +81,24 @@ fn indexes_outside_the_batch_fail_the_whole_batch() {
     bench.reject(sent, &[-1, 2]);
     assert_eq!(deliveries.map(|delivery| error(&delivery).code()), [Some(ErrorCode::INVALID_RECORD); 2]);
 }
+
+#[test]
+fn batches_behind_an_invalid_record_carry_its_error_after_a_lost_connection() {
+    for code in [ErrorCode::INVALID_RECORD, ErrorCode::MESSAGE_TOO_LARGE] {
+        let mut bench = started(&[]);
+        let (_, first) = send_batch(&mut bench, ["bad"]);
+        let ([valid], second) = send_batch(&mut bench, ["a"]);
+        bench.lose(first);
+        bench.lose(second);
+        let (first, _) = bench.again();
+        match code {
+            ErrorCode::INVALID_RECORD => bench.reject(first, &[0]),
+            _ => bench.answer(first, Err(code)),
+        }
+        let (second, _) = bench.again();
+        bench.answer(second, Err(OUT_OF_ORDER));
+        assert!(bench.next().is_none());
+        assert!(matches!(error(&valid), ClientError::Collateral(_)));
+        assert_eq!(error(&valid).code(), Some(code));
+    }
+}
