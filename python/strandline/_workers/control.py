@@ -192,8 +192,9 @@ class _Call:
 class Supervisor:
     """Runs a loop in a thread of its own, and waits for it in the calling thread."""
 
-    def __init__(self, control: Control) -> None:
-        """Create the supervisor of the loop with this control."""
+    def __init__(self, control: Control, watch: Callable[[], None]) -> None:
+        """Create a supervisor that calls `watch` on every tick. An exception from `watch` acts like Ctrl-C."""
+        self._watch = watch
         self._control = control
         # The new thread takes it before it begins. If an interrupted caller gets it first, the loop never runs.
         self._start = threading.Lock()
@@ -259,5 +260,6 @@ class Supervisor:
                         call.error = error
                 call.has_ended = True
                 call.news.put(None)
+            self._watch()
             with suppress(Empty):
                 self._news.get(timeout=TICK)

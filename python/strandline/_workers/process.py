@@ -92,9 +92,7 @@ class Processor(Runner[Message]):
         """Wait for the tries that have begun, and commit."""
         if not self.has_begun:
             return
-        wait = HandlerWait("shutdown")
         while not await self.pool.wait(self.pool.is_idle):
-            wait.warn_if_due(self.pool.schedule)
             try:
                 await self._take_part()
                 await self._commit_if_due()

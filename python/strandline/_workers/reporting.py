@@ -64,20 +64,32 @@ def describe(error: Exception) -> str:
 
 
 class HandlerWait:
-    """Warns while something is waiting for running handlers."""
+    """Warns while something is waiting for running handlers, or for the cluster after they have finished."""
 
     def __init__(self, waiter: str) -> None:
         """Start the clock. `waiter` names what is delayed, such as "shutdown"."""
         self._waiter = waiter
         self._began = monotonic()
+        self._last_busy = self._began
         self._next_warning = self._began + FIRST_WARNING
 
+    @property
+    def idle_seconds(self) -> float:
+        """The time since `warn_if_due` last saw a running handler."""
+        return monotonic() - self._last_busy
+
     def warn_if_due(self, schedule: Schedule[M]) -> None:
-        """Log the running handlers, if a warning is due."""
+        """Log what is being waited for, if a warning is due."""
         now = monotonic()
         running = list(schedule.running)
-        if now < self._next_warning or not running:
+        if running:
+            self._last_busy = now
+        if now < self._next_warning:
             return
         self._next_warning = now + WARNING_INTERVAL
+        if not running:
+            text = "%s has been waiting %d s for the cluster to confirm finished work"
+            LOG.warning(text, self._waiter, now - self._began)
+            return
         text = "%s has been waiting %d s for %d running handler(s), including the one for %s"
         LOG.warning(text, self._waiter, now - self._began, len(running), location(running[0].message))

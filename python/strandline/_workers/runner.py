@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 from contextlib import contextmanager
@@ -9,9 +10,10 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._base.progress import counted
 from strandline._strandline import _at_exit
-from strandline._workers.control import Supervisor, _Termination, complete, terminable
+from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, _Termination, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
 from strandline._workers.pool import Tasks, Threads
+from strandline._workers.reporting import HandlerWait
 from strandline._workers.schedule import M
 from strandline.types import Worked
 
@@ -53,7 +55,9 @@ class Runner(Generic[M]):
         self.control = control
         outcomes: Any = self
         self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, self.ahead, outcomes, control)
-        self.supervisor = None if is_async else Supervisor(control)
+        self.supervisor = None if is_async else Supervisor(control, self._watch)
+        self._shutdown: HandlerWait | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self.dead_letters: DeadLetters | None = None
 
     async def feed(self) -> None:
@@ -78,7 +82,7 @@ class Runner(Generic[M]):
 
     def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
         """Run the loop with threads. `names` are those of the progress bar and of its unit."""
-        supervisor = self.supervisor or Supervisor(self.control)
+        supervisor = self.supervisor or Supervisor(self.control, self._watch)
         with terminable(self.control), _closing_clients(self.control):
             try:
                 complete(self._prepare(dead_letter, producer))
@@ -96,12 +100,33 @@ class Runner(Generic[M]):
             try:
                 await self._prepare(dead_letter, producer)
                 with counted(progress, *names) as self.pool.report:
+                    self._watch_later()
                     await self._loop()
             finally:
+                if self._timer is not None:
+                    self._timer.cancel()
                 await self._close()
         if self.control.error is not None:
             raise self.control.error
         return Worked(self.pool.done, self.pool.failed)
+
+    def _watch(self) -> None:
+        """Log a slow shutdown. This runs outside the loop, which may be blocked in a request."""
+        control = self.control
+        if not control.is_stopping or control.is_abandoned:
+            return
+        if self._shutdown is None:
+            self._shutdown = HandlerWait("shutdown")
+        self._shutdown.warn_if_due(self.pool.schedule)
+        # In asyncio, Ctrl-C cancels the pending request instead.
+        is_interrupted = isinstance(control.error, KeyboardInterrupt) and not self.pool.is_async
+        if is_interrupted and self._shutdown.idle_seconds > DEADLINE:
+            LOG.warning("giving up on the cluster after %g s: uncommitted work will be redelivered", DEADLINE)
+            raise KeyboardInterrupt
+
+    def _watch_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK, self._watch_later)
+        self._watch()
 
     async def _prepare(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
         if dead_letter is not None:

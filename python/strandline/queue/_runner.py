@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 from strandline._base.clock import monotonic
 from strandline._strandline import Job
 from strandline._workers.control import TICK, Control
-from strandline._workers.reporting import HandlerWait
 from strandline._workers.runner import Runner
 from strandline.errors import ClosedError, InvalidRequestError
 
@@ -71,9 +70,7 @@ class JobRunner(Runner[Job]):
 
     async def drain(self) -> None:
         """Wait for the tries that have begun."""
-        wait = HandlerWait("shutdown")
         while not await self.pool.wait(self.pool.is_idle):
-            wait.warn_if_due(self.pool.schedule)
             await self._rescue()
         await self._rescue()
 

@@ -1,5 +1,7 @@
 """Workers log failing handlers and slow shutdowns."""
 
+import asyncio
+import signal
 import threading
 
 import pytest
@@ -52,3 +54,46 @@ def test_an_async_consumer_logs_why_it_stops(
     with pytest.raises(LookupError):
         work(cluster, topic, "async process", fail, 1, retries=1, backoff=0)
     assert f"process() is stopping because {topic.name}-0 at offset 0 failed 2 time(s)" in caplog.text
+
+
+def test_ctrl_c_gives_up_on_an_unresponsive_broker(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline._workers.reporting.FIRST_WARNING", 0)
+    monkeypatch.setattr("strandline._workers.reporting.WARNING_INTERVAL", 0)
+    monkeypatch.setattr("strandline._workers.runner.DEADLINE", 0.3)
+    monkeypatch.setattr("strandline._workers.control.GRACE", 0)
+
+    def handle(_message: object) -> None:
+        cluster.brokers[0].pause()
+        signal.raise_signal(signal.SIGINT)
+
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("orders")
+        fill(cluster, topic, 1)
+        with reader(cluster, topic, default_api_timeout_ms=3_600_000) as consumer:
+            with pytest.raises(KeyboardInterrupt):
+                consumer.process(handle)
+            cluster.brokers[0].resume()
+    signal.signal(signal.SIGINT, previous)
+    assert "for the cluster to confirm finished work" in caplog.text
+    assert "giving up on the cluster" in caplog.text
+
+
+def test_a_cancelled_worker_logs_that_it_waits_for_the_cluster(caplog: pytest.LogCaptureFixture) -> None:
+    async def main(cluster: sl.Cluster) -> None:
+        def handle(_message: object) -> None:
+            cluster.brokers[0].pause()
+            task.cancel()
+
+        topic = cluster.create_topic("orders")
+        fill(cluster, topic, 1)
+        async with reader(cluster, topic, "async_") as consumer:
+            task = asyncio.create_task(consumer.process(handle))
+            await asyncio.to_thread(until, "the wait is logged", lambda: "for the cluster to confirm" in caplog.text)
+            cluster.brokers[0].resume()
+            await asyncio.wait([task])
+
+    with sl.Cluster() as cluster:
+        asyncio.run(main(cluster))
