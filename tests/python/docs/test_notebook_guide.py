@@ -13,7 +13,7 @@ def test_rerunning_cells_duplicates_nothing(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.chdir(tmp_path)
     cells = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "notebooks.md").read_text())
     namespace: dict[str, Any] = {}
-    for cell in cells * 2:
+    for cell in [*cells, *reversed(cells)]:
         exec(cell, namespace)
         exec(cell, namespace)
     with namespace["cluster"]:
