@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings, strategies as st
+from hypothesis.errors import FlakyFailure
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 import strandline as sl
@@ -218,7 +219,11 @@ def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = Tr
         phases=[Phase.generate, Phase.shrink] if shrinks else [Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
-    run_state_machine_as_test(Machine, settings=options)  # type: ignore[no-untyped-call]
+    try:
+        run_state_machine_as_test(Machine, settings=options)  # type: ignore[no-untyped-call]
+    except FlakyFailure as flaky:
+        # Thread timing differs when Hypothesis replays a failure, but the violation was real.
+        raise flaky.exceptions[0] from None
 
 
 def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES, step: int = 1) -> int:
