@@ -17,7 +17,7 @@ import strandline as sl
 IDLE_JOBS = 40
 LISTED_JOBS = 200
 #: How long jobs take to reach their idle pace, in seconds.
-WARM_UP = 7
+WARM_UP = 10
 
 
 def define(client: sl.Client, kind: str, name: str, directory: str) -> Any:

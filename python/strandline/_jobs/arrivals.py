@@ -30,7 +30,7 @@ LOG = logging.getLogger("strandline")
 # How often a job checks its inputs without a signal, in seconds. New partitions and deletions send none. The interval
 # doubles while the job is idle.
 LOOK = 0.1
-MAX_LOOK = 5.0
+MAX_LOOK = 10.0
 # The longest interval at which a wait checks whether the job was stopped, in seconds.
 _MAX_SLICE = 0.5
 # The consumer has no group, whatever the client's configs say, and a fetch returns with the first record batch.
@@ -41,7 +41,7 @@ _CONFIGS = {
     "allow.auto.create.topics": False,
     "isolation.level": "read_committed",
     "fetch.min.bytes": 1,
-    "fetch.max.wait.ms": 5000,
+    "fetch.max.wait.ms": 10_000,
     "max.partition.fetch.bytes": 1,
     "max.poll.records": 100,
 }
