@@ -124,7 +124,7 @@ class BaseJob(ABC, Generic[StatusT]):
         Parameters
         ----------
         outputs : bool, default False
-            Also delete its rejected rows and output topics, including other producers' records in them. Files and
+            Also delete its rejected rows and output topics, unless they held records before the job. Files and
             database tables are never deleted.
 
         Raises

@@ -52,6 +52,8 @@ class State(TypedDict, total=False):
     run: str
     # The offsets before which the output reflects every record, by topic and partition. `StateLog.commit` sets them.
     positions: dict[str, dict[str, int]]
+    # Whether each topic was new or empty when the job first used it. Deletion spares the others. A reset keeps this.
+    started_empty: dict[str, bool]
 
 
 StateT = TypeVar("StateT", bound=State)
@@ -161,6 +163,7 @@ class StateLog(Generic[StateT]):
         self._format = state_format
         self._inputs = list(inputs)
         self._created: set[str] = set()
+        self._started_empty: dict[str, bool] = {}
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._committed: dict[str, dict[int, int]] = {}
         # The same for the open transaction, and the deliveries of its single records.
@@ -177,6 +180,7 @@ class StateLog(Generic[StateT]):
         # Checked before the producer fences whichever job has this name.
         checkpoint = _checkpoint_of(job, client)
         self.check_compacted(job.state_topic)
+        self._started_empty = (checkpoint or {}).get("started_empty", {})
         if checkpoint is not None and "positions" not in checkpoint and self._inputs:
             tag_legacy_offsets(client, job)
         with ExitStack() as stack:
@@ -217,6 +221,9 @@ class StateLog(Generic[StateT]):
             factor = topics.replicas_like(self.client, self._inputs)
             self.client.create_topic(topic, replication_factor=factor, exist_ok=True, **options)
             topics.once_known(lambda: self.client.topic(topic).partitions, self.pause)
+            self._started_empty[topic] = True
+        elif topic not in self._started_empty and topic != self.job.state_topic:
+            self._started_empty[topic] = not any(self.client.topic(topic).latest_offsets())
         self._created.add(topic)
 
     def forget(self, topic: str) -> None:
@@ -247,7 +254,10 @@ class StateLog(Generic[StateT]):
     def load(self) -> StateT | None:
         """Return the last committed state."""
         self.settle(self.job.state_topic)
-        return self._format.last(self.job, self.client)
+        state = self._format.last(self.job, self.client)
+        saved: State = state or {}
+        self._started_empty = saved.get("started_empty", {}) | self._started_empty
+        return state
 
     @property
     def is_open(self) -> bool:
@@ -295,7 +305,8 @@ class StateLog(Generic[StateT]):
         """
         saved: State = state
         positions = saved.get("positions", {}) if offsets is None else by_topic(offsets)
-        text = json.dumps({**state, "positions": positions, "format": self._format.written}, separators=(",", ":"))
+        common = State(positions=positions, started_empty=self._started_empty, format=self._format.written)
+        text = json.dumps({**state, **common}, separators=(",", ":"))
         commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
         transaction = self._begin()

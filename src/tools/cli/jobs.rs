@@ -50,7 +50,7 @@ enum Action {
     Delete {
         /// The job's name
         name: String,
-        /// Also delete the job's output topics with all their records (never files or database tables)
+        /// Also delete the job's output topics, unless they held records before the job (never files or database tables)
         #[arg(long)]
         outputs: bool,
         /// The PostgreSQL URL of a capture or sink (requires the Python package)

@@ -1,5 +1,6 @@
 """A job modifies and deletes only what it owns."""
 
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -8,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.brokers import strandline_binary
 from support.jobs import listed
 
 COUNT = "SELECT count(*) AS n FROM orders"
@@ -96,6 +98,17 @@ def test_an_output_is_not_deleted_under_a_running_reader(cluster: sl.Cluster) ->
     cluster.view("count", COUNT).run(until="latest")
     with cluster.view("copy", "FROM views.count").start(), pytest.raises(sl.JobError, match='job "copy" is reading'):
         cluster.delete_job("count", outputs=True)
+
+
+def test_deletion_spares_an_output_with_earlier_records(cluster: sl.Cluster) -> None:
+    cluster.producer().send("alerts", {"n": 0}).result()
+    pipeline = cluster.pipeline("p", dict.fromkeys(["alerts", "own"], "SELECT n FROM orders"), inputs="orders")
+    pipeline.run(until="latest")
+    pipeline.reset()
+    pipeline.run(until="latest")
+    command = [strandline_binary(), "jobs", "delete", "p", "--outputs", "-b", cluster.bootstrap_servers]
+    assert b"keeping topic alerts" in subprocess.run(command, capture_output=True, check=True).stderr
+    assert cluster.topics() == ["alerts", "orders"]
 
 
 def test_a_shared_output_survives_and_its_readers_stop_waiting(cluster: sl.Cluster) -> None:

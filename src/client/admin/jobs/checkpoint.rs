@@ -1,5 +1,7 @@
 //! The parts of a checkpoint that describe its job. The Python package defines the complete formats.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde_json::Value;
 use strandline_common::ids::{Offset, Timestamp};
@@ -19,6 +21,8 @@ pub(super) struct Checkpoint {
     pub(super) is_legacy: bool,
     pub(super) positions: Positions,
     pub(super) owned: OwnedTopics,
+    /// The topics that held no records before the job first used them.
+    pub(super) started_empty: BTreeSet<String>,
     /// An export's directory or URL, unless it may contain credentials.
     pub(super) target: Option<String>,
 }
@@ -43,6 +47,7 @@ impl Checkpoint {
             is_legacy: json["positions"].is_null(),
             positions,
             owned: owned_topics(name, kind, &json),
+            started_empty: started_empty(&json),
             target: json["target"].as_str().filter(|target| !target.contains(['@', '?'])).map(str::to_owned),
         })
     }
@@ -58,6 +63,11 @@ fn kind_of(format: &Value) -> Option<&'static str> {
 
 fn keys(object: &Value) -> impl Iterator<Item = String> {
     object.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
+}
+
+fn started_empty(json: &Value) -> BTreeSet<String> {
+    let topics = &json["started_empty"];
+    keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
 }
 
 fn owned_topics(name: &str, kind: &str, json: &Value) -> OwnedTopics {

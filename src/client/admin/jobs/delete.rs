@@ -43,6 +43,8 @@ pub struct Deletion {
     /// The job.
     pub job: Job,
     topics: Vec<String>,
+    /// Outputs that are kept although their deletion was requested, because they may hold records from before the job.
+    spared: Vec<String>,
     /// Watermark topics that other jobs still use. Their readers must stop waiting for this pipeline.
     shared_watermarks: Vec<String>,
     /// The topic of rejected rows, if it is deleted only when empty.
@@ -62,7 +64,14 @@ impl Deletion {
         }
         let mut topics = Vec::from_iter(job.owned.changelogs.iter().cloned());
         let mut shared_watermarks = Vec::new();
+        let mut spared = Vec::new();
         for output in &job.owned.outputs {
+            // A view or capture replaces the whole content of its topics, whereas a pipeline appends.
+            let is_own = job.report.kind != "pipeline" || job.started_empty.contains(output);
+            if with_outputs && !is_own {
+                spared.push(output.clone());
+            }
+            let with_outputs = with_outputs && is_own;
             let writer = others.iter().find(|other| other.owned.outputs.contains(output));
             let has_reader = others.iter().any(|other| other.report.inputs.contains(output));
             if with_outputs && let Some(writer) = writer {
@@ -90,9 +99,9 @@ impl Deletion {
         }
         let mut rejected = job.owned.rejected.clone();
         if with_outputs {
-            topics.extend(rejected.take());
+            topics.extend(rejected.take_if(|topic| job.started_empty.contains(topic.as_str())));
         }
-        Ok(Deletion { job, topics, shared_watermarks, rejected })
+        Ok(Deletion { job, topics, spared, shared_watermarks, rejected })
     }
 }
 
@@ -131,7 +140,14 @@ impl Admin {
     /// The errors of the requests.
     pub fn delete_job(&self, deletion: Deletion) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
-            let Deletion { job, mut topics, shared_watermarks, rejected } = deletion;
+            let Deletion { job, mut topics, spared, shared_watermarks, rejected } = deletion;
+            for topic in spared {
+                tracing::warn!(
+                    "keeping topic {topic}, which may hold records from before job {}: delete the topic separately if \
+                     you do not need them",
+                    job.name
+                );
+            }
             if job.has_checkpoint {
                 // The open transaction of a killed job would block readers of its outputs until it timed out.
                 let aborted = self.abort_transaction(&job.name).await;

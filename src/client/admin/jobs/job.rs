@@ -37,6 +37,8 @@ pub struct Job {
     pub(super) topic_ids: BTreeMap<String, String>,
     #[serde(skip)]
     pub(super) owned: OwnedTopics,
+    #[serde(skip)]
+    pub(super) started_empty: BTreeSet<String>,
 }
 
 impl Job {
@@ -78,6 +80,7 @@ impl Job {
             has_checkpoint: checkpoint.is_some(),
             topic_ids: status.topic_ids,
             owned: tail.owned(),
+            started_empty: checkpoint.map(|checkpoint| checkpoint.started_empty.clone()).unwrap_or_default(),
         })
     }
 
