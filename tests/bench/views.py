@@ -50,7 +50,7 @@ def pathway(_job: str, bootstrap: str, topic: str, name: str) -> None:
     sums = {"total": pw.reducers.sum(pw.this.amount), "top": pw.reducers.max(pw.this.amount)}
     result = orders.groupby(pw.this.customer).reduce(pw.this.customer, **sums)
     pw.io.kafka.write(result, {"bootstrap.servers": bootstrap}, name, format="json")
-    pw.run(monitoring_level=pw.MonitoringLevel.NONE)
+    pw.run(monitoring_level=pw.MonitoringLevel.NONE, default_logging=False)
 
 
 def fill(_job: str, bootstrap: str, topic: str, size: str) -> None:
