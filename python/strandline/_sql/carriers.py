@@ -21,8 +21,12 @@ def carried(relation: Any) -> Any:
     columns = list(zip(relation.columns, relation.types, strict=True))
     if all(carrier_of(name, kind) == str(kind) for name, kind in columns):
         return relation
-    casts = [f"CAST({quoted(name)} AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in columns]
-    return relation.project(", ".join(casts))
+    return relation.project(", ".join(carrier_cast(name, kind) for name, kind in columns))
+
+
+def carrier_cast(column: str, kind: Any) -> str:
+    """Return the select list item that casts a column to its carrier."""
+    return f"CAST({quoted(column)} AS {carrier_of(column, kind)}) AS {quoted(column)}"
 
 
 def carrier_of(column: str, kind: Any, as_text: tuple[str, ...] = ()) -> str:

@@ -59,6 +59,15 @@ def tokens(duckdb: Any, query: str) -> Iterator[Token]:
             yield Token(start, False, sign[0])
 
 
+def without_semicolons(duckdb: Any, statement: str) -> str:
+    """Return a single statement in a form that can be a subquery. It may still end with a line comment."""
+    data = bytearray(statement.encode())
+    for token in tokens(duckdb, statement):
+        if token.text == ";" and not token.is_word:
+            data[token.start] = ord(" ")
+    return data.decode()
+
+
 def reads(duckdb: Any, connection: Any, query: str) -> Reads:
     """Return what a query reads. Statements other than SELECT, such as PIVOT and COPY, have tokens but no tree."""
     tree = json.loads(connection.execute("SELECT json_serialize_sql(?::VARCHAR)", [query]).fetchall()[0][0])

@@ -120,6 +120,11 @@ class KeyedTable:
         """Return the numbers of all live rows."""
         return pc.indices_nonzero(self.index.live_mask(0, len(self.store))).cast(pa.int64())
 
+    def live_positions(self, rows: pa.Array) -> pa.Array:
+        """Return the position of each of these live rows within `live_rows()`."""
+        is_live = self.index.live_mask(0, len(self.store)).cast(pa.int64())
+        return pc.subtract(pc.cumulative_sum(is_live).take(rows), integer(1))
+
 
 def row_range(first: int, count: int) -> pa.Array:
     """Return `count` consecutive numbers."""

@@ -69,6 +69,8 @@ class LiveQuery:
         client = self._client
         connection = self.database.connection
         read = self.read = syntax.reads(duckdb, connection, spec.text)
+        # DuckDB wraps the text in a subquery to project it, which fails if a comment follows a semicolon.
+        self.text = syntax.without_semicolons(duckdb, spec.text) if len(read.trees) == 1 else spec.text
         self._wanted = read.columns
         self.known_topics = client.topics(internal=True)
         found = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
@@ -199,13 +201,11 @@ class LiveQuery:
         """Run the query on all rows. Raises `LacksRecords`."""
         return self.on_all_rows(self.run)
 
-    def run_on_groups(self, grouped: Collection[Name], groups: pa.Array) -> Result:
-        """Run the query with the `grouped` inputs restricted to these groups."""
+    def gather(self, grouped: Collection[Name], groups: pa.Array) -> None:
+        """Restrict the `grouped` inputs to these groups, until the next run on all rows."""
         for name in grouped:
             self.inputs[name].rows.gather(groups)
         self._expose_inputs(grouped)
-        with self.database.rolled_back():
-            return self.run()
 
     def on_all_rows(self, run: Callable[[], _T]) -> _T:
         """Call `run` in a transaction. If a column is missing, search all records for fields and retry."""
@@ -246,7 +246,7 @@ class LiveQuery:
 
     def run(self) -> Result:
         """Run the query on the inputs as they are currently defined."""
-        relation = self.database.connection.sql(self.spec.text, params=self.spec.params)
+        relation = self.database.connection.sql(self.text, params=self.spec.params)
         if relation is None:
             raise ValueError("its query produces no result: the last statement must be a SELECT")
         columns: list[str] = relation.columns

@@ -8,20 +8,23 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
+from strandline._sql.carriers import carrier_cast
+from strandline._sql.tables import quoted
 from strandline.view import _grouping as grouping
 from strandline.view._functions import unstable_calls
 from strandline.view._ordering import Ordering, ordering_of
+from strandline.view._results import Result
 
 if TYPE_CHECKING:
     from strandline.view._grouping import Grouping
     from strandline.view._live_query import LiveQuery
-    from strandline.view._results import Result
 
 # A full refresh is cheaper than gathering more than this share of an input, unless that is only a few rows.
 _MAX_SHARE = 0.25
 _FEW_ROWS = 10_000
 # Gathered rows are held in memory.
 _MAX_ROWS = 2_000_000
+_GROUP = "\x1fgroup"
 
 
 class Refresher:
@@ -34,6 +37,8 @@ class Refresher:
         self.calls = unstable_calls(query.spec.text)
         self.grouping: Grouping | None = None
         self.ordering = Ordering([])
+        # The cached statement that refreshes derived groups.
+        self._statement: str | None = None
         # The result columns and the input loads on which the plan is based.
         self._columns: list[list[str]] = []
         self._load_count = 0
@@ -124,6 +129,7 @@ class Refresher:
 
     def _use(self, chosen: Grouping | None) -> None:
         self.grouping = chosen
+        self._statement = None
         for name, query_input in self._query.inputs.items():
             query_input.rows.group_by(None if chosen is None else chosen.inputs.get(name))
 
@@ -154,11 +160,10 @@ class Refresher:
             index = query.inputs[name].rows.index
             if index.count_group_rows(groups) > min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index))):
                 return None
-        result = query.run_on_groups(grouped, groups)
-        if result.columns != self._columns:
-            # The columns of a PIVOT depend on its rows.
+        query.gather(grouped, groups)
+        result = self._run_declared() if query.by else self._run_derived(self.grouping)
+        if result is None:
             return None
-        result = self.with_groups(result)
         is_affected = pc.is_in(result.groups, groups)
         if pc.all(is_affected, min_count=0).as_py():
             return groups, result
@@ -166,6 +171,23 @@ class Refresher:
             raise ValueError("the query returned a row outside the changed groups")
         # An input without the `by` columns is read in full, so it can contribute rows to other groups.
         return groups, result.filter(is_affected)
+
+    def _run_declared(self) -> Result | None:
+        """Run a query of any kind. Return `None` if its columns have changed, as those of a PIVOT can."""
+        with self._query.database.rolled_back():
+            result = self._query.run()
+        return self.with_groups(result) if result.columns == self._columns else None
+
+    def _run_derived(self, derived: Grouping) -> Result:
+        """Run a single SELECT, its casts and its group hash as one statement. Planning dominates a small refresh."""
+        query = self._query
+        if self._statement is None:
+            types = _types(self._columns)
+            casts = [carrier_cast(name, query.database.connection.sqltype(kind)) for name, kind in types.items()]
+            source = f"({query.text}\n) AS result({', '.join(map(quoted, types))})"
+            self._statement = f"SELECT {', '.join(casts)}, {derived.result_hash} AS {quoted(_GROUP)} FROM {source}"
+        rows = query.database.fetch(self._statement, query.spec.params)
+        return Result(self._columns, rows.drop_columns(_GROUP), rows[_GROUP])
 
     def whole_and_halves(self) -> tuple[Result, list[Result]]:
         """Run the query on all rows, and on each half of the groups of `by`. All three runs see the same `now()`.

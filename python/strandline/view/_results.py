@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import TRUE, combined, text
 from strandline._strandline import _json_rows
+from strandline.scan._index import RowIndex
 from strandline.scan._row_store import KeyedTable, row_range
 
 if TYPE_CHECKING:
@@ -76,7 +77,9 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
     keys = json_of(rows.select([column_of(rows.column_names, name, "key") for name in key]))
     if not key and rows.num_rows > 1:
         raise InvalidKey(f"its result has {rows.num_rows:,} rows")
-    if pc.count_distinct(keys).as_py() < len(keys):
+    distinct = RowIndex()
+    distinct.apply(keys)
+    if distinct.head_count() < len(keys):
         counts = pc.value_counts(keys)
         raise _duplicate(counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0])
     table = pa.Table.from_arrays([keys, json_of(rows)], ["key", "value"])
@@ -110,7 +113,7 @@ class KeptResult:
         replaced = table.live_rows() if groups is None else table.index.group_rows(groups)
         old = table.store.take(replaced)
         matches = table.index.find(new["key"])
-        positions = pc.index_in(matches, replaced)
+        positions = table.live_positions(matches) if groups is None else pc.index_in(matches, replaced)
         if positions.null_count > matches.null_count:
             # The key already belongs to a row in another group.
             raise _duplicate(new["key"].filter(pc.and_(matches.is_valid(), positions.is_null()))[0])

@@ -39,6 +39,7 @@ class InputRows:
         self._pause = pause
         self._table = database.new_table_name()
         self._slot = database.new_slot()
+        self._inserted = database.new_slot()
         self._select_list = "*"
         self._store: RowStore | None = None
         self._group_hash: GroupHash | None = None
@@ -104,8 +105,8 @@ class InputRows:
 
     def _insert(self, numbers: pa.Array, rows: pa.Table) -> None:
         columns = "*" if self._select_list == "*" else f"{self._select_list}, {quoted(_ROW)}"
-        statement = f'INSERT INTO {self._table} SELECT {columns} FROM "strandline rows"'
-        self._database.execute(statement, rows=rows.append_column(_ROW, numbers))
+        self._inserted.set(rows.append_column(_ROW, numbers))
+        self._database.execute(f"INSERT INTO {self._table} SELECT {columns} FROM {self._inserted.name}")
         self._database.note_changed(rows.num_rows)
 
     def sync(self) -> None:

@@ -37,7 +37,7 @@ def order(customer: int | None, amount: int, day: int = 1, code: str = "1") -> d
         (f"SELECT (time_bucket(INTERVAL 1 DAY, ts) + INTERVAL 1 HOUR)::TEXT AS k, count(*) {ORDERS} GROUP BY 1", None),
         (f"SELECT date_trunc('day', ts)::DATE AS k, max(age(ts, ts)) {ORDERS} GROUP BY k", None),
         (f"SELECT customer % 3 AS customer, min(key) AS k {ORDERS} GROUP BY customer", None),
-        (f"SELECT code::INTEGER AS k, count(*) {ORDERS} WHERE code <> 'NA' GROUP BY ALL", None),
+        (f"SELECT code::INTEGER AS k, sum(amount) {ORDERS} WHERE code NOT IN ('NA', 'é;') GROUP BY ALL; -- done", None),
         ("SELECT code.upper() || latest.orders.customer AS k, count(*) FROM latest.orders GROUP BY ALL", None),
         (f"SELECT max(COLUMNS('amount|code')), customer AS k {ORDERS} GROUP BY ALL", None),
     ],
