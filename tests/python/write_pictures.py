@@ -109,7 +109,7 @@ def main() -> None:
         cluster.brokers[2].kill()
         page.open("#/brokers")
         page.see("stopped", "not in sync")
-        take(page, "brokers", 190)
+        take(page, "brokers", 178)
     browser.quit()
 
 
