@@ -31,19 +31,19 @@ from support.waiting import until
 
 #: The label of each figure.
 ROWS = {
-    "start": "start to first answer, ms",
+    "start": "startup to first response, ms",
     "resident": "idle resident memory, MiB",
     "produce cpu": "produce {produced:g} GB of 1 KiB records, broker CPU, s/GB",
-    "produce rate": "the same, MB/s",
-    "consume cpu": "read the first GB of them, broker CPU, s/GB",
-    "consume rate": "the same, MB/s",
-    "p50": "end to end at 1,000 records a second, p50, ms",
-    "p99": "the same, p99, ms",
+    "produce rate": "throughput, MB/s",
+    "consume cpu": "consume the first GB, broker CPU, s/GB",
+    "consume rate": "throughput, MB/s",
+    "p50": "end-to-end latency at 1,000 records/s, p50, ms",
+    "p99": "end-to-end latency, p99, ms",
     "transaction": "a transaction of 100 records, ms",
-    "recovery": "restart after `kill -9`, with all these records, s",
+    "recovery": "restart after `kill -9` with that data, s",
     "three cpu": "produce {replicated:g} GB to three replicas, CPU of all brokers, s/GB",
-    "three rate": "the same, MB/s",
-    "gap": "their leader is killed: the longest gap between acknowledgements, s",
+    "three rate": "throughput, MB/s",
+    "gap": "leader failover, longest gap between acknowledgements, s",
 }
 #: The GB that one broker gets, and that three get.
 PRODUCED, REPLICATED = 4.0, 1.5
@@ -202,7 +202,7 @@ def main() -> None:
         better = times(ours[name], theirs[name]) if is_rate else times(theirs[name], ours[name])
         sizes = {"produced": chosen.scale * PRODUCED, "replicated": chosen.scale * REPLICATED}
         rows.append([label.format(**sizes), cell(theirs[name]), cell(ours[name]), better])
-    publish("broker", table(["", "Apache Kafka 4.4.0", "Strandline", "times better"], rows), write=chosen.write)
+    publish("broker", table(["", "Apache Kafka 4.4.0", "Strandline", "improvement factor"], rows), write=chosen.write)
 
 
 if __name__ == "__main__":

@@ -115,18 +115,18 @@ def small_writes(site: Site) -> Figures:
             time.sleep(0.05)
 
         figures = {
-            "`send().result()` alone, ms": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
-            "a commit alone, ms": 1000 * median(commit, 20),
-            "a transaction with offsets alone, s": median(transact, 5),
-            "a month of an idle broker, $": site.monthly(partial(time.sleep, 20), 1),
-            "a month with a commit every 5 s, $": site.monthly(commit_and_pause, 20),
+            "`send().result()` on an idle broker, ms": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
+            "a commit on an idle broker, ms": 1000 * median(commit, 20),
+            "a transaction with offsets on an idle broker, s": median(transact, 5),
+            "monthly cost when idle, $": site.monthly(partial(time.sleep, 20), 1),
+            "monthly cost with a commit every 5 s, $": site.monthly(commit_and_pause, 20),
         }
         # This uses up the saved rounds.
         site.monthly(partial(send, 10), 40)
         latencies.clear()
         for partitions in (10, 100):
             dollars = site.monthly(partial(send, partitions), CHECKPOINT_PERIOD)
-            figures[f"a month of small writes to {partitions} partitions without a pause, $"] = dollars
+            figures[f"monthly cost of continuous small writes to {partitions} partitions, $"] = dollars
         figures["p99 of those writes, ms"] = 1000 * statistics.quantiles(latencies, n=100)[-1]
         figures["a transaction with offsets in a steady loop, s"] = median(transact, 10)
     return figures
@@ -170,8 +170,8 @@ def large_writes(site: Site, megabytes: int) -> Figures:
     scanning = timed(lambda: sl.open_log("s3://bucket/large", **site.options).topic("rows").scan().to_pyarrow())
     return {
         f"`send_table` of {megabytes:,} MB into one partition, MB/s": megabytes / sending,
-        "bytes uploaded for each byte of its values": uploaded / (megabytes * 1e6),
-        "a scan of it on a new machine, MB/s": megabytes / scanning,
+        "bytes uploaded per value byte": uploaded / (megabytes * 1e6),
+        "scan with a cold cache, MB/s": megabytes / scanning,
     }
 
 
@@ -191,7 +191,7 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
     with site.start(name) as cluster:
         cluster.producer().send("rows", b"x").result()
         seconds = time.perf_counter() - began
-    return {f"a start after `kill -9` with {megabytes:,} MB, until an acknowledgement, s": seconds}
+    return {f"restart after `kill -9` with {megabytes:,} MB, to the first acknowledgement, s": seconds}
 
 
 def main(megabytes: int, gigabytes: int, only_large: bool, only_default_producer: bool, write: bool) -> None:

@@ -179,11 +179,11 @@ def dict_cpu(cluster: sl.Cluster) -> list[str]:
 #: Our work and the peer's, by the label of their row.
 ROWS: dict[str, tuple[Work, Work]] = {
     "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, False)),
-    "`send` of a dict, which the peer gives to `json.dumps`": (partial(send, ORDER), partial(their_send, True)),
-    "sends that are awaited together; the peer is aiokafka": (await_sends, their_await_sends),
+    "`send` of a dict (peer: `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),
+    "concurrent asyncio sends (peer: aiokafka)": (await_sends, their_await_sends),
     "iterate a consumer": (iterate, their_iterate),
     "a topic to Arrow": (to_arrow, their_to_arrow),
-    "a topic of Avro to polars": (avro_to_polars, their_avro_to_polars),
+    "an Avro topic to polars": (avro_to_polars, their_avro_to_polars),
 }
 
 
@@ -202,7 +202,7 @@ def main(runs: int, write: bool) -> None:
             ours, theirs = zip(*turns[1:], strict=True)
             rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
         cpu = dict_cpu(cluster)
-    heads = ["thousand records a second", "confluent-kafka", "Strandline", "times better"]
+    heads = ["thousand records/s", "confluent-kafka", "Strandline", "improvement factor"]
     publish("clients", table(heads, rows), table(HEADS, [cpu]), write=write)
 
 

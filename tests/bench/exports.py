@@ -93,7 +93,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
                     [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
                 )
                 print(*lines[-1], sep=" | ", file=sys.stderr)
-    heads = [f"{count:,} rows", "CPU s a million rows", "memory, MB", "with ten times the rows"]
+    heads = [f"{count:,} rows", "CPU s per million rows", "memory, MB", "with ten times the rows"]
     publish("exports", table(heads, lines), write=write)
 
 

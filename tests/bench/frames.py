@@ -42,20 +42,22 @@ def main() -> None:
                 producer.send(blobs, bytes(10_000))
         rows = [
             row(
-                f"{flights.height:,} flights, {path.stat().st_size / 1e6:.0f} MB of JSON, to a frame",
+                f"{flights.height:,} flights, {path.stat().st_size / 1e6:.0f} MB of JSON, to a DataFrame",
                 lambda: len(topic.to_polars(value_format="json")),
                 polars=lambda: len(pl.read_ndjson(path)),
                 DuckDB=lambda: len(duckdb.read_json(str(path)).to_arrow_table()),
                 pyarrow=lambda: len(pyarrow.json.read_json(path)),
             ),
             row(
-                "two of their 19 columns",
+                "two of the 19 columns",
                 lambda: len(topic.to_polars(value_format="json", columns=TWO)),
                 polars=lambda: len(pl.scan_ndjson(path).select(TWO).collect()),
                 DuckDB=lambda: len(duckdb.read_json(str(path)).select(*TWO).to_arrow_table()),
             ),
             row(
-                "the frame to JSON", lambda: send("out"), polars=lambda: flights.write_ndjson(Path(folder, "out.jsonl"))
+                "the DataFrame to JSON",
+                lambda: send("out"),
+                polars=lambda: flights.write_ndjson(Path(folder, "out.jsonl")),
             ),
             row(
                 '400 MB of 10 kB values to Arrow, zero-copy (`binary="view"`)',

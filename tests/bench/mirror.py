@@ -26,10 +26,10 @@ from support.mirror_maker import mirror_maker
 from support.waiting import until
 
 ROWS = {
-    "cpu": "CPU of the mirror's process for a backlog of 1 KiB records, s/GB",
-    "lag": "from the producer to a consumer of the copy at 20 MB/s, p99, ms",
+    "cpu": "mirror CPU for a backlog of 1 KiB records, s/GB",
+    "lag": "end-to-end latency at 20 MB/s, p99, ms",
     "memory": "resident memory with 1,000 partitions, MiB",
-    "promote": "`promote` when it has caught up, s",
+    "promote": "`promote` after catching up, s",
 }
 TOPICS = "backlog", "steady", "wide"
 Copier = Callable[[Path, str, str], AbstractContextManager["subprocess.Popen[bytes]"]]

@@ -141,9 +141,9 @@ def latencies() -> Figures:
     import strandline as sl
 
     with sl.Cluster() as cluster:
-        figures = {"until a row is in the output, ms": latency(cluster)}
+        figures = {"latency of one row, ms": latency(cluster)}
     with sl.Cluster(brokers=3, isolation="process", default_replication_factor=3) as cluster:
-        figures["the same with three replicas, over TCP, ms"] = latency(cluster)
+        figures["latency with three replicas, over TCP, ms"] = latency(cluster)
     return figures
 
 
@@ -199,7 +199,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
             theirs = [per_million(peer, "quix", job, count // 10)] if peer else []
             rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu)])
         starts = [run(sys.executable, "ours", jobs[0], FEW) for _ in range(runs)]
-    heads = [f"{count:,} events", "CPU s a million events", "Quix Streams", "times better"]
+    heads = [f"{count:,} events", "CPU s per million events", "Quix Streams", "improvement factor"]
     small = [{f"a process for {FEW:,} events, CPU s": cpu} for cpu in starts]
     publish("pipelines", table(heads, rows), "" if only_cpu else pace(runs, small), write=write)
 

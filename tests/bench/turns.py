@@ -8,7 +8,7 @@ from collections.abc import Callable
 from report import cell, collected, times
 
 Work = Callable[[], object]
-HEADS = ["work", "wall, s", "CPU, s", "best peer", "its CPU, s", "share of its CPU"]
+HEADS = ["work", "wall, s", "CPU, s", "best peer", "peer CPU, s", "CPU relative to peer"]
 TURNS = 5
 
 

@@ -12,6 +12,7 @@ from support.manual import DOCS, FENCE, PAGES, blocks, name_of
 SEARCH_TERMS = {
     "atomic": "transactions.md",
     "backpressure": "send.md",
+    "change data capture (cdc)": "postgres-capture.md",
     "checkpoint": "architecture.md",
     "disaster recovery": "second-site.md",
     "event time": "late-rows.md",
@@ -19,9 +20,11 @@ SEARCH_TERMS = {
     "idempotent": "delivery.md",
     "latency": "benchmarks.md",
     "materialized view": "views.md",
+    "micro-batch": "reference/jobs.md",
     "schema evolution": "schemas.md",
     "stream processing": "pipelines.md",
     "throughput": "benchmarks.md",
+    "upsert": "postgres-sink.md",
     "watermark": "late-rows.md",
     "zero-copy": "zero-copy.md",
 }
