@@ -1009,7 +1009,7 @@ class _Connected:
         *,
         topics: Topics | None = None,
         start: Literal["earliest", "latest"] | Moment | timedelta = "earliest",
-        config: Settings | None = None,
+        config: Configs | None = None,
         groups: bool = True,
         schemas: bool = True,
         acls: bool = False,

@@ -200,12 +200,16 @@ class Mirror(BaseJob[MirrorStatus]):
         """Describe it; sends no request yet."""
         if not (isinstance(source, str) or hasattr(source, "_source")):
             raise TypeError(f"source is a {type(source).__name__}: it must be a Client, a Cluster or 'host:port'")
+        try:
+            overrides = dict(config) if config else None
+        except TypeError:
+            raise TypeError(f"config is {type(config).__name__}: it must be a dict of topic configs") from None
         self._target, self._source = client, source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
         self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
             start,
-            config and dict(config),
+            overrides,
             (groups, schemas, acls),
         )
 

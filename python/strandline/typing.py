@@ -322,7 +322,7 @@ class MirrorOptions(TypedDict, total=False):
 
     topics: Topics | None
     start: Literal["earliest", "latest"] | Moment
-    config: Settings | None
+    config: Configs | None
     groups: bool
     schemas: bool
     acls: bool

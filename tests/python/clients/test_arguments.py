@@ -44,7 +44,7 @@ KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
 # A parameter with one of these names must have one of the types above.
 NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
 # Records take their fields as they are, and only the package itself calls the others.
-EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._(poll|search)"
+EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._(poll|search|jobs|job_lag|publish_job)"
 
 
 class Parameter(NamedTuple):
@@ -120,9 +120,11 @@ REQUIRED: dict[str, Any] = {
     "error": "REQUEST_TIMED_OUT",
     "group_id": "g",
     "handler": print,
+    "inputs": "events",
     "offset": 0,
     "password": "secret",
     "query": "FROM t",
+    "table": "t",
     "targets": {},
     "timestamp": 0,
     "token": "AAAA",
@@ -131,7 +133,7 @@ REQUIRED: dict[str, Any] = {
 }
 # The optional arguments without which a function refuses a call.
 NEEDED: dict[str, dict[str, Any]] = {
-    "sink": {"table": "t"},
+    "pipeline": {"window": "2ms"},
     "alter_configs": {"topic": "t"},
     "alter_quotas": {"user": "x"},
     "balance": {"dry_run": True},
@@ -151,7 +153,7 @@ def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -
     given = dict(NEEDED.get(parameter.function, {}))
     for it in required:
         if it.annotation is not None:
-            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster}
+            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster, "source": cluster}
             given[it.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[it.arg]
     positional: list[object] = [cluster.bootstrap_servers] * any(it.arg == "bootstrap_servers" for it in signature.args)
     if signature.vararg is not None:
