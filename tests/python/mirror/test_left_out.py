@@ -34,7 +34,7 @@ def test_each_config_of_a_topic_follows_or_is_named(old: sl.Cluster, new: sl.Clu
     assert promoted.stderr.splitlines() == [
         "strandline: promoted 1 topic; the target has 0 of 0 groups",
         'strandline: not copied: min.insync.replicas=2 of topic "orders": it belongs to the target',
-        'strandline: not copied: segment.ms=1000 of topic "orders": it is 5000 here',
+        'strandline: not copied: segment.ms=1000 of topic "orders": it is 5000 on the target',
     ]
 
 
