@@ -106,8 +106,7 @@ impl Writer {
 
     /// Appends an exact `str` that is valid Unicode, or returns false.
     ///
-    /// # Safety
-    /// As for [`Writer::scalar`].
+    /// SAFETY: the caller must keep the object alive and hold the GIL.
     #[inline(always)]
     unsafe fn text(&mut self, object: *mut ffi::PyObject) -> bool {
         // SAFETY: the object is alive, and owns the `len` bytes of UTF-8 that Python returns for it.
@@ -129,8 +128,7 @@ impl Writer {
 
     /// Appends a scalar of an exact built-in type, or returns false. No Python code has run if it returns true.
     ///
-    /// # Safety
-    /// The object must be alive, and this thread must hold the GIL.
+    /// SAFETY: the caller must keep the object alive and hold the GIL.
     #[inline(always)]
     unsafe fn scalar(&mut self, object: *mut ffi::PyObject) -> bool {
         // SAFETY: the object is alive, and each conversion follows a check of its exact type.

@@ -7,12 +7,14 @@
 //! | `inner` | the state of both |
 //! | `buffer` | the messages that Python has yet to take, and those in work |
 //! | `reading`, `seeks`, `closing` | polls and iteration, seeks, and the end |
+//! | `positioning` | the methods that seek, pause and resume |
 //! | `shared` | functions that both use |
 //! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
 mod buffer;
 mod closing;
 mod inner;
+mod positioning;
 mod process;
 mod reading;
 mod seeks;
@@ -28,7 +30,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
 use strandline_client::consumer::Consumer as Reader;
 use strandline_client::{self as client, ClientError};
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::TopicPartition;
 use strandline_config::Scope;
 use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
@@ -43,7 +45,6 @@ use tokio::sync::Notify;
 
 use crate::consumer::closing::Revoking;
 use crate::consumer::reading::later;
-use crate::consumer::seeks::Target;
 use crate::consumer::shared::CLOSE;
 use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
@@ -528,116 +529,6 @@ faces! {
         /// Return the currently assigned partitions.
         fn assignment(&self, py) -> Py<PyList> {
             Ok(types::partitions(py, &self.inner()?.reader(py)?.assignment())?.unbind())
-        }
-
-        /// Seek to an offset in a partition.
-        ///
-        /// Parameters
-        /// ----------
-        /// partition : TopicPartition
-        ///     An assigned partition.
-        /// offset : int
-        ///     Offset of the next message to read.
-        ///
-        /// Examples
-        /// --------
-        /// >>> import strandline as sl
-        /// >>> with sl.Cluster() as cluster:
-        /// ...     with cluster.producer() as producer:
-        /// ...         _ = producer.send("orders", "tea")
-        /// ...         _ = producer.send("orders", "jam")
-        /// ...     with cluster.consumer("orders") as consumer:
-        /// ...         consumer.seek(("orders", 0), 1)
-        /// ...         next(consumer).value
-        /// b'jam'
-        fn seek(&self, py, partition: Named, offset: Offset) -> () {
-            self.inner()?.seek(py, vec![partition.0], Target::Offset(offset))
-        }
-
-        /// Seek to the first available record.
-        ///
-        /// Parameters
-        /// ----------
-        /// partitions : list of TopicPartition, optional
-        ///     Partitions to rewind. Defaults to all assigned partitions.
-        #[pyo3(signature = (partitions=None))]
-        fn seek_to_beginning(&self, py, partitions: Option<Partitions>) -> () {
-            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
-        }
-
-        /// Seek to the end, so that only new records are returned.
-        ///
-        /// Parameters
-        /// ----------
-        /// partitions : list of TopicPartition, optional
-        ///     Partitions to seek in. Defaults to all assigned partitions.
-        #[pyo3(signature = (partitions=None))]
-        fn seek_to_end(&self, py, partitions: Option<Partitions>) -> () {
-            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
-        }
-
-        /// Seek to the first record at or after a given time, or to the end if there is none.
-        ///
-        /// Parameters
-        /// ----------
-        /// timestamp : int, datetime, date or str
-        ///     Time to seek to. Integers are milliseconds since the Unix epoch, and strings are ISO 8601. Times
-        ///     without a time zone are treated as UTC.
-        /// partitions : list of TopicPartition, optional
-        ///     Partitions to seek in. Defaults to all assigned partitions.
-        #[pyo3(signature = (timestamp, partitions=None))]
-        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Partitions>) -> () {
-            let timestamp = convert::timestamp(timestamp)?;
-            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
-        }
-
-        /// Stop returning messages from the given partitions until they are resumed.
-        ///
-        /// Parameters
-        /// ----------
-        /// partitions : list of TopicPartition
-        ///     Partitions to pause.
-        fn pause(&self, py, partitions: Partitions) -> () {
-            let inner = self.inner()?;
-            let mut reader = inner.reader(py)?;
-            let names = types::names(partitions);
-            reader.pause(&names).map_err(errors::client)?;
-            inner.give_back(&mut reader, Some(&names));
-            Ok(())
-        }
-
-        /// Resume reading from paused partitions.
-        ///
-        /// Parameters
-        /// ----------
-        /// partitions : list of TopicPartition
-        ///     Partitions to resume.
-        fn resume(&self, py, partitions: Partitions) -> () {
-            self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
-        }
-
-        /// Return the paused partitions.
-        fn paused(&self, py) -> Py<PyList> {
-            Ok(types::partitions(py, &self.inner()?.reader(py)?.paused())?.unbind())
-        }
-
-        /// Return the consumer's lag in a partition, as of the last fetch.
-        ///
-        /// Parameters
-        /// ----------
-        /// partition : TopicPartition
-        ///     An assigned partition.
-        ///
-        /// Returns
-        /// -------
-        /// int or None
-        ///     The end offset minus the consumer's position, or `None` before the first fetch.
-        fn lag(&self, py, partition: Named) -> Option<Offset> {
-            let inner = self.inner()?;
-            let reader = inner.reader(py)?;
-            let places = inner.buffer.lock().places();
-            let ahead = places.get(&partition.0).map_or(0, |(place, behind)| behind - place.offset);
-            Ok(reader.lag(&partition.0).map(|lag| lag + ahead))
         }
     }
     Consumer {

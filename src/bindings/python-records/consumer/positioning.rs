@@ -1,0 +1,130 @@
+//! The consumers' methods that control where reading continues: seeking, pausing and resuming.
+
+use pyo3::prelude::*;
+use pyo3::types::PyList;
+use strandline_common::ids::Offset;
+use strandline_python_runtime::call::faces;
+use strandline_python_runtime::types::{Named, Partitions};
+use strandline_python_runtime::{convert, errors, types};
+
+use crate::consumer::seeks::Target;
+use crate::consumer::shared::Shared;
+use crate::consumer::{AsyncConsumer, Consumer};
+
+faces! {
+    Shared
+    waits {}
+    plain {
+        /// Seek to an offset in a partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// partition : TopicPartition
+        ///     An assigned partition.
+        /// offset : int
+        ///     Offset of the next message to read.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     with cluster.producer() as producer:
+        /// ...         _ = producer.send("orders", "tea")
+        /// ...         _ = producer.send("orders", "jam")
+        /// ...     with cluster.consumer("orders") as consumer:
+        /// ...         consumer.seek(("orders", 0), 1)
+        /// ...         next(consumer).value
+        /// b'jam'
+        fn seek(&self, py, partition: Named, offset: Offset) -> () {
+            self.inner()?.seek(py, vec![partition.0], Target::Offset(offset))
+        }
+
+        /// Seek to the first available record.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition, optional
+        ///     Partitions to rewind. Defaults to all assigned partitions.
+        #[pyo3(signature = (partitions=None))]
+        fn seek_to_beginning(&self, py, partitions: Option<Partitions>) -> () {
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
+        }
+
+        /// Seek to the end, so that only new records are returned.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition, optional
+        ///     Partitions to seek in. Defaults to all assigned partitions.
+        #[pyo3(signature = (partitions=None))]
+        fn seek_to_end(&self, py, partitions: Option<Partitions>) -> () {
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
+        }
+
+        /// Seek to the first record at or after a given time, or to the end if there is none.
+        ///
+        /// Parameters
+        /// ----------
+        /// timestamp : int, datetime, date or str
+        ///     Time to seek to. Integers are milliseconds since the Unix epoch, and strings are ISO 8601. Times
+        ///     without a time zone are treated as UTC.
+        /// partitions : list of TopicPartition, optional
+        ///     Partitions to seek in. Defaults to all assigned partitions.
+        #[pyo3(signature = (timestamp, partitions=None))]
+        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Partitions>) -> () {
+            let timestamp = convert::timestamp(timestamp)?;
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
+        }
+
+        /// Stop returning messages from the given partitions until they are resumed.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        ///     Partitions to pause.
+        fn pause(&self, py, partitions: Partitions) -> () {
+            let inner = self.inner()?;
+            let mut reader = inner.reader(py)?;
+            let names = types::names(partitions);
+            reader.pause(&names).map_err(errors::client)?;
+            inner.give_back(&mut reader, Some(&names));
+            Ok(())
+        }
+
+        /// Resume reading from paused partitions.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        ///     Partitions to resume.
+        fn resume(&self, py, partitions: Partitions) -> () {
+            self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
+        }
+
+        /// Return the paused partitions.
+        fn paused(&self, py) -> Py<PyList> {
+            Ok(types::partitions(py, &self.inner()?.reader(py)?.paused())?.unbind())
+        }
+
+        /// Return the consumer's lag in a partition, as of the last fetch.
+        ///
+        /// Parameters
+        /// ----------
+        /// partition : TopicPartition
+        ///     An assigned partition.
+        ///
+        /// Returns
+        /// -------
+        /// int or None
+        ///     The end offset minus the consumer's position, or `None` before the first fetch.
+        fn lag(&self, py, partition: Named) -> Option<Offset> {
+            let inner = self.inner()?;
+            let reader = inner.reader(py)?;
+            let places = inner.buffer.lock().places();
+            let ahead = places.get(&partition.0).map_or(0, |(place, behind)| behind - place.offset);
+            Ok(reader.lag(&partition.0).map(|lag| lag + ahead))
+        }
+    }
+    Consumer {}
+    AsyncConsumer {}
+}

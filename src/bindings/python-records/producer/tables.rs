@@ -1,0 +1,264 @@
+//! The `send_table` method of both producers.
+
+use pyo3::prelude::*;
+use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::{arg, signals};
+use strandline_scan::TableOptions;
+
+use super::{AsyncProducer, Producer};
+use crate::declared::Encoding;
+use crate::send_table::{self, Arguments, Table};
+
+#[pymethods]
+impl Producer {
+    /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
+    ///
+    /// The data is streamed in batches without converting rows to Python objects, so it can be larger than
+    /// memory. Reading pauses while the producer's buffer is full. Failed rows are reported in the result
+    /// and logged as errors.
+    ///
+    /// Parameters
+    /// ----------
+    /// topic : str or Topic
+    ///     Topic to write to.
+    /// data : DataFrame, Arrow-compatible object or list of dict
+    ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
+    ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+    ///
+    ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
+    ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    /// key : str or list of str, optional
+    ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
+    ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
+    ///     columns is encoded as a JSON object. By default, records have no key.
+    /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
+    ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
+    ///     `"avro"` and `"protobuf"` require a schema registry.
+    /// key_schema : Schema, optional
+    ///     Key schema. Accepts the same types as `schema`.
+    /// keep : bool, default False
+    ///     Also include the `key` and `timestamp` columns in the value.
+    /// keep_key : bool, default False
+    ///     Also include the `key` columns in the value.
+    /// value : str or list of str, optional
+    ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
+    ///     object of all columns that no other argument uses.
+    /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+    ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
+    ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
+    ///     schema if the columns match it, and otherwise infer and register a new one.
+    /// schema : Schema, optional
+    ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+    ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
+    ///     is included in the value, even if it is also the key or timestamp.
+    /// partition : int or str, optional
+    ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
+    ///     determines the partition, and records without a key are spread across partitions.
+    /// timestamp : str, optional
+    ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
+    ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
+    ///     is used.
+    /// headers : str, optional
+    ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
+    ///     `list<struct<key, value>>` type that scans return.
+    /// tombstones : str, optional
+    ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
+    ///     deletes their key from a compacted topic.
+    /// allow_nan : bool, default False
+    ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
+    ///     these values.
+    /// pace : float, optional
+    ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
+    ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
+    ///     rows are sent immediately.
+    ///
+    /// Returns
+    /// -------
+    /// SentTable
+    ///     The number of rows written, their offsets, and each failed row with its exception.
+    ///
+    /// Raises
+    /// ------
+    /// TypeError
+    ///     If `data` is not a supported table type.
+    /// ValueError
+    ///     If an argument is invalid, such as a missing column or a type that cannot be serialized. In that
+    ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
+    ///     been sent.
+    /// SchemaRegistryError
+    ///     If the registry rejects the schema, for example as incompatible with an earlier version.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import polars as pl
+    /// >>> import strandline as sl
+    /// >>> flights = pl.DataFrame({"carrier": ["UA", "AA"], "to": ["IAH", "MIA"], "delay": [11, None]})
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    /// ...     sent = producer.send_table("flights", flights, key="carrier")
+    /// ...     topic = cluster.topic("flights")
+    /// ...     values = topic.scan(value_format="text").to_pyarrow()["value"].to_pylist()
+    /// ...     copied = producer.send_table("copy", topic.scan(), key="key", value="value", timestamp="timestamp")
+    /// >>> sent
+    /// SentTable(rows=2, partitions={0: SentPartition(rows=2, first_offset=0, last_offset=1)}, failed=[])
+    /// >>> values
+    /// ['{"to":"IAH","delay":11}', '{"to":"MIA","delay":null}']
+    /// >>> copied.rows
+    /// 2
+    #[pyo3(signature = (
+        topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+        value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
+        pace=None
+    ))]
+    #[allow(clippy::too_many_arguments)]
+    fn send_table<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arg::topic)] topic: String,
+        data: &Bound<'py, PyAny>,
+        key: Option<&Bound<'py, PyAny>>,
+        key_format: Option<&str>,
+        key_schema: Option<&Bound<'py, PyAny>>,
+        keep: bool,
+        keep_key: bool,
+        value: Option<&Bound<'py, PyAny>>,
+        value_format: Option<&str>,
+        schema: Option<&Bound<'py, PyAny>>,
+        partition: Option<&Bound<'py, PyAny>>,
+        timestamp: Option<String>,
+        headers: Option<String>,
+        tombstones: Option<String>,
+        allow_nan: bool,
+        pace: Option<f64>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = send_table::options(key, value, partition, timestamp, headers)?;
+        let options = TableOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let key = Encoding::key(key_format, key_schema);
+        let value = Encoding::value(value_format, schema);
+        let arguments = Arguments { topic, options, keep_key, key, value, pace };
+        let producer = (self.0.inner()?, &self.0.schemas);
+        signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
+    }
+}
+
+#[pymethods]
+impl AsyncProducer {
+    /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
+    ///
+    /// The data is read in a background thread. If the call is cancelled, rows that are already buffered
+    /// are still sent, and the rest are skipped.
+    ///
+    /// Parameters
+    /// ----------
+    /// topic : str or Topic
+    ///     Topic to write to.
+    /// data : DataFrame, Arrow-compatible object or list of dict
+    ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
+    ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+    ///
+    ///     A list of dicts requires pyarrow, and missing fields become null or take their default. With
+    ///     `schema`, the list can also contain models, dataclasses or Protobuf messages.
+    /// key : str or list of str, optional
+    ///     Column to use as the record key. Binary and string columns are sent unchanged. Numbers are
+    ///     encoded big-endian, as Kafka's serializers do (`strandline load` sends them as text). A list of
+    ///     columns is encoded as a JSON object. By default, records have no key.
+    /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
+    ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
+    ///     `"avro"` and `"protobuf"` require a schema registry.
+    /// key_schema : Schema, optional
+    ///     Key schema. Accepts the same types as `schema`.
+    /// keep : bool, default False
+    ///     Also include the `key` and `timestamp` columns in the value.
+    /// keep_key : bool, default False
+    ///     Also include the `key` columns in the value.
+    /// value : str or list of str, optional
+    ///     Column to use as the record value, or a list of columns to encode as an object. Defaults to an
+    ///     object of all columns that no other argument uses.
+    /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+    ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
+    ///     The other formats require a schema registry. Without `schema`, they use the topic's registered
+    ///     schema if the columns match it, and otherwise infer and register a new one.
+    /// schema : Schema, optional
+    ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
+    ///     Protobuf or JSON Schema definition. Rows that do not match it fail. Every column in the schema
+    ///     is included in the value, even if it is also the key or timestamp.
+    /// partition : int or str, optional
+    ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
+    ///     determines the partition, and records without a key are spread across partitions.
+    /// timestamp : str, optional
+    ///     Column to use as the record timestamp. It can contain timestamps (UTC unless they have a time
+    ///     zone), dates, or int64 milliseconds since the Unix epoch. If omitted or null, the current time
+    ///     is used.
+    /// headers : str, optional
+    ///     Column to use as the record headers. It can contain maps, dicts, lists of pairs, or the
+    ///     `list<struct<key, value>>` type that scans return.
+    /// tombstones : str, optional
+    ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
+    ///     deletes their key from a compacted topic.
+    /// allow_nan : bool, default False
+    ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
+    ///     these values.
+    /// pace : float, optional
+    ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
+    ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
+    ///     rows are sent immediately.
+    ///
+    /// Returns
+    /// -------
+    /// SentTable
+    ///     The number of rows written, their offsets, and each failed row with its exception.
+    ///
+    /// Raises
+    /// ------
+    /// TypeError
+    ///     If `data` is not a supported table type.
+    /// ValueError
+    ///     If an argument is invalid, such as a missing column or a type that cannot be serialized. In that
+    ///     case nothing is sent. Also raised if reading `data` fails partway, after the earlier rows have
+    ///     been sent.
+    /// SchemaRegistryError
+    ///     If the registry rejects the schema, for example as incompatible with an earlier version.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import asyncio
+    /// >>> import polars as pl
+    /// >>> import strandline as sl
+    /// >>> async def main():
+    /// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
+    /// ...         return await producer.send_table("flights", pl.DataFrame({"carrier": ["UA", "AA"]}))
+    /// >>> asyncio.run(main()).rows
+    /// 2
+    #[pyo3(signature = (
+        topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+        value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
+        pace=None
+    ))]
+    #[allow(clippy::too_many_arguments)]
+    fn send_table<'py>(
+        slf: &Bound<'py, Self>,
+        #[pyo3(from_py_with = arg::topic)] topic: String,
+        data: &Bound<'py, PyAny>,
+        key: Option<&Bound<'py, PyAny>>,
+        key_format: Option<&str>,
+        key_schema: Option<&Bound<'py, PyAny>>,
+        keep: bool,
+        keep_key: bool,
+        value: Option<&Bound<'py, PyAny>>,
+        value_format: Option<&str>,
+        schema: Option<&Bound<'py, PyAny>>,
+        partition: Option<&Bound<'py, PyAny>>,
+        timestamp: Option<String>,
+        headers: Option<String>,
+        tombstones: Option<String>,
+        allow_nan: bool,
+        pace: Option<f64>,
+    ) -> PyResult<Coroutine> {
+        let options = send_table::options(key, value, partition, timestamp, headers)?;
+        let options = TableOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let key = Encoding::key(key_format, key_schema);
+        let value = Encoding::value(value_format, schema);
+        let arguments = Arguments { topic, options, keep_key, key, value, pace };
+        let producer = (slf.get().0.inner()?, &slf.get().0.schemas);
+        Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
+    }
+}
