@@ -213,7 +213,7 @@ fn each_invalid_row_is_reported_without_affecting_others() {
     let described: Vec<String> = decoded.bad.iter().map(|bad| described(&bad.reason)).collect();
     assert_eq!(
         (&*described[0], &*described[2], &*described[5]),
-        ("it contains incomplete", "it is more than one object", "it is [6], not an object")
+        ("it is incomplete", "it contains more than one object", "it is [6], not an object")
     );
     assert_eq!(described[4], "a = \"five\", which is not int64");
     let column = decoded.columns[0].as_primitive::<Int64Type>();

@@ -101,7 +101,7 @@ fn a_value_out_of_range_is_refused_with_what_it_must_be() {
         topic_error("cleanup.policy", "delete,shred"),
         "cleanup.policy for topic \"flights\" is delete,shred: it must be one of compact, delete"
     );
-    assert_eq!(topic_error("preallocate", "yes"), "preallocate of topic \"flights\" is yes: it must be true or false");
+    assert_eq!(topic_error("preallocate", "yes"), "preallocate for topic \"flights\" is yes: it must be true or false");
     assert_eq!(
         topic_error("min.cleanable.dirty.ratio", "1.1"),
         "min.cleanable.dirty.ratio for topic \"flights\" is 1.1: it must be from 0 to 1"

@@ -118,7 +118,7 @@ def test_a_scan_that_disagrees_sets_the_exit_code(
     assert demo.main([]) == 1
     out = capsys.readouterr().out
     assert "FAILED" in out
-    assert "by the scan, and" in out
+    assert "the scan reports flights and mean delays of" in out
 
 
 @pytest.mark.usefixtures("few")
@@ -128,7 +128,7 @@ def test_a_view_that_disagrees_sets_the_exit_code(
     original = demo.viewed
     monkeypatch.setattr(demo, "viewed", lambda cluster: original(cluster)[1:])
     assert demo.main([]) == 1
-    assert "by the view, and" in capsys.readouterr().out
+    assert "the view reports flights and mean delays of" in capsys.readouterr().out
 
 
 @pytest.mark.usefixtures("few")

@@ -169,7 +169,7 @@ mod tests {
     fn a_silent_broker_among_reachable_ones_may_hang() {
         let facts = facts(&[(1, "a", None), (2, "b", Some(Failure::Silent(Stage::Handshaking)))]);
         let text = found(&facts, Code::AdvertisedUnreachable);
-        assert!(text.contains("): check for a broker that is down or hangs"), "{text}");
+        assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
     #[test]

@@ -163,7 +163,7 @@ fn a_source_without_the_last_batch_of_the_copy_fails_it() {
         assert!(lane.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
         lane.verified(&id(), LEADER.1, answer);
         let expected =
-            lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} on"));
+            lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} onward"));
         assert_eq!(lane.failure.as_deref().and_then(|it| it.split(',').next()), expected.as_deref());
     }
 }
