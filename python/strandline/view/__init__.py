@@ -142,7 +142,7 @@ class View(BaseJob[ViewStatus]):
     ...     query = "SELECT customer, sum(amount) AS total FROM orders GROUP BY ALL"
     ...     revenue = cluster.view("revenue", query, key="customer")
     ...     revenue.run(until="latest").written
-    ...     revenue.to_polars().rows()
+    ...     cluster.sql("FROM views.revenue").fetchall()
     1
     [('ada', 42)]
     """

@@ -21,7 +21,15 @@ SIGNER = """class MSKAuthTokenProvider:
     @staticmethod
     def generate_auth_token(region: str) -> tuple[str, int]: ...
 """
-PYARROW = """class RecordBatch:
+PYARROW = """from typing import Any
+class ChunkedArray:
+    type: DataType
+class Table:
+    column_names: list[str]
+    def __getitem__(self, name: str) -> ChunkedArray: ...
+    def to_pylist(self) -> list[dict[str, Any]]: ...
+def table(data: object) -> Table: ...
+class RecordBatch:
     num_rows: int
     def to_pydict(self) -> dict[str, list[object]]: ...
 class DataType: ...
@@ -44,6 +52,9 @@ def checked(tmp_path: Path) -> Path:
         if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
             if page.stem in WITH_UNTYPED_LIBRARIES:
                 code = f"# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false\n{code}"
+            if "not in globals()" in code:
+                # A notebook cell reuses a variable from its previous run.
+                code = f"# pyright: reportPossiblyUnboundVariable=false\n{code}"
             (tmp_path / f"page_{page.stem.lower().replace('-', '_')}.py").write_text(code)
     return tmp_path
 
