@@ -335,9 +335,11 @@ def test_send_uses_the_latest_schema_of_its_topic(topic: Subject) -> None:
 
 
 def test_a_refusal_of_inference_ends_with_a_declaration(new: New) -> None:
-    row = {"a": 1, "at": NOON, "b": {"c": [1.5], "d": True}, "e": Decimal("1.5"), "f": b"x", "g": None}
+    row = {"a": 1, "at": NOON, "b": {"c": [1.5], "d": True}, "e": Decimal("1.5"), "f": b"x", "g": "text"}
     known, other = new(), new()
     known.register(record("R", a="string"))
+    with pytest.raises(sl.errors.SchemaRegistryError, match='column "g" cannot be inferred from nulls'):
+        known.producer.send_table(known.topic, [row | {"g": None}], value_format="avro")
     with pytest.raises(sl.errors.SchemaRegistryError) as refusal:
         known.producer.send_table(known.topic, [row], value_format="avro")
     pasted = eval(f"dict({re.findall(r'(schema=pa.*}[)])', str(refusal.value))[0]})", {"pa": pa})
