@@ -22,6 +22,19 @@ FIRST_WARNING = 2.0
 WARNING_INTERVAL = 10.0
 
 
+def _escape_surrogates(record: logging.LogRecord) -> bool:
+    """Escape lone surrogates in a traceback, because a log handler that writes UTF-8 would drop the record."""
+    if record.exc_info:
+        text = logging.Formatter().formatException(record.exc_info)
+        escaped = text.encode(errors="backslashreplace").decode()
+        if escaped != text:
+            record.exc_text = escaped
+    return True
+
+
+LOG.addFilter(_escape_surrogates)
+
+
 def location(message: Message) -> str:
     """Return the partition and offset of a message, for a log line."""
     return f"{message.topic}-{message.partition} at offset {message.offset}"

@@ -36,7 +36,9 @@ def test_jobs_that_their_handler_gives_up_are_dead_letters(cluster: sl.Cluster, 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_large_dead_letter_is_cut_and_sent_back_whole(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_a_large_dead_letter_is_cut_and_sent_back_whole(
+    cluster: sl.Cluster, topic: sl.Topic, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
     dead = cluster.create_topic(f"{topic.name}.dead", max_message_bytes=2000).name
     large = b"x" * 3000
     sent = [(b"k", large, [("h", b"v")]), (b"k", b"v", [("h", large)]), (large, b"v", []), (b"k", b"v", [("h", b"v")])]
@@ -48,6 +50,7 @@ def test_a_large_dead_letter_is_cut_and_sent_back_whole(cluster: sl.Cluster, top
         raise ValueError("\udc80")
 
     assert work(cluster, topic, kind, fail, 4, retries=0, dead_letter=dead) == (0, 4)
+    assert rb"ValueError: \udc80" in caplog.text.encode()
     found = sorted(letters(cluster, dead), key=lambda letter: dict(letter.headers)["__dlq.errors.offset"] or b"")
     omitted = [dict(letter.headers).get("__dlq.errors.omitted") for letter in found]
     assert omitted == [b"value", b"value,headers", b"value,headers,key,message", None]
