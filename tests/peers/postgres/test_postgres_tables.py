@@ -106,15 +106,15 @@ def test_all_tables_of_a_query_are_those_of_one_state(small: Case, monkeypatch: 
     small.db.table("sales.u", "id int PRIMARY KEY, v int")
     tables = ["t", "sales.u"]
     small.after("INSERT INTO sales.u VALUES (1, -3)", tables)
-    records_of = job_tables._records_of
+    locate = job_tables.locate
 
     def after_a_transfer(*arguments: object) -> object:
         small.after("UPDATE t SET v = v + 1 WHERE id = 1; UPDATE sales.u SET v = v - 1", tables)
-        return records_of(*arguments)
+        return locate(*arguments)
 
     query = f"SELECT (SELECT sum(v) FROM {small.name}.t), (SELECT sum(v) FROM {small.name}.sales.u)"
     with monkeypatch.context() as patch:
-        patch.setattr(job_tables, "_records_of", after_a_transfer)
+        patch.setattr(job_tables, "locate", after_a_transfer)
         assert small.cluster.sql(query).fetchall() == [(3, -3)]
     # A reader needs only the brokers.
     code = "import sys; sys.modules['psycopg'] = None; import strandline as sl; "
