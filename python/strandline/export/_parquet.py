@@ -2,11 +2,11 @@
 
 The hash is that of the folder's path, because some file systems take two paths that differ only in case for one.
 After N failovers, the steps count from N * `STEPS_PER_FAILOVER`. So the names show the last failover, and a run that
-goes on at the site that was left never takes the name of a file of the new site.
+continues at the old site never reuses a file name from the new site.
 
 Crash: the state has the offsets of a step before its first file appears, and calls the step unfinished until its last
 one has. A start repeats an unfinished step. The same rows get the same names, so a repeat doubles nothing, and neither
-does a process that goes on writing after it was replaced.
+does a process that keeps writing after it was replaced.
 """
 
 from __future__ import annotations
