@@ -9,14 +9,19 @@ from .tools import Tools
 TIME = 1_600_000_000_000
 
 
+def reports_error(line: str) -> bool:
+    """Return whether a line of the dump tool's output reports an error."""
+    # Internal topics on a shared broker contain the names that other tests chose, which may include these words.
+    without_names = re.sub(r'"(?:[^"\\]|\\.)*"', "", line)
+    has_keyword = re.search(r"mismatch|corrupt|invalid|exception|could not", without_names, re.I) is not None
+    return has_keyword and "isvalid: true" not in line
+
+
 def dump(tools: Tools, *files: Path, options: tuple[str, ...] = ()) -> list[str]:
     """Return the output of the dump tool without paths. It must report no errors."""
     ran = tools.java("dump-log", "--files", ",".join(map(str, files)), *options).ok()
     output = ran.out + ran.err
-    wrong = [
-        line for line in output.splitlines() if re.search(r"mismatch|corrupt|invalid|exception|could not", line, re.I)
-    ]
-    wrong = [line for line in wrong if "isvalid: true" not in line]
+    wrong = [line for line in output.splitlines() if reports_error(line)]
     assert not wrong, "\n".join(wrong)
     folders = {str(file.parent) for file in files}
     for folder in folders:
