@@ -157,22 +157,23 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
 	$(BIN)/ruff format $(EXAMPLES)
 
-# The wheel that users get replaces the one of the tests, until they run again. QUIX is the interpreter of an
-# environment with Quix Streams, whose rows are omitted otherwise. PATHWAY= omits Pathway's rows.
-PATHWAY_ENV := .peers/pathway
-PATHWAY ?= $(PATHWAY_ENV)/bin/python
+# The optimized wheel replaces the test build until the tests run again. PATHWAY and QUIX are the interpreters for
+# those peers; an empty value omits the peer's rows.
+PATHWAY ?= .peers/pathway/bin/python
+QUIX ?= .peers/quixstreams/bin/python
 BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres jobs mirror bucket
-BENCH_PEERS = $(if $(and $(filter views,$(BENCH)),$(filter $(PATHWAY_ENV)/%,$(PATHWAY))),$(PATHWAY_ENV)/.complete)
+BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
+BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## write the tables of docs/benchmarks.md, in about an hour; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
 	for name in $(BENCH); do \
 	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \
 	  $(BIN)/python tests/bench/$$name.py --write $$peer; done
 
-$(PATHWAY_ENV)/.complete: $(BUILDER)
+.peers/pathway/.complete .peers/quixstreams/.complete: .peers/%/.complete: $(BUILDER)
 	$(BIN)/python -m venv --without-pip $(@D)
-	$(BIN)/python -m pip --python $(@D)/bin/python install -q --no-compile --group pathway
-	$(@D)/bin/python -c 'import pathway' && touch $@
+	$(BIN)/python -m pip --python $(@D)/bin/python install -q --no-compile --group $*
+	$(@D)/bin/python -c 'import $*' && touch $@
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)

@@ -1,6 +1,6 @@
 """Acknowledgement latency of a steady load on three replicas, for Strandline and Apache Kafka in turn.
 
-    tail.py [--runs 3] [--seconds 130] [--rate 10000] [--peers both] [--set KEY=VALUE] [--write]
+    tail.py [--runs 3] [--seconds 130] [--rate 2000] [--peers both] [--set KEY=VALUE] [--write]
 
 Segments roll and retention deletes them during each run, which also spans the brokers' once-a-minute tasks. A plain
 file appender runs beside the load, to show whether the machine itself has stalled.
@@ -80,7 +80,7 @@ def main() -> None:
     """Measure, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=RUNS)
-    parser.add_argument("--rate", type=int, default=10_000, help="records per second, in multiples of 1,000")
+    parser.add_argument("--rate", type=int, default=2_000, help="records per second, in multiples of 1,000")
     parser.add_argument("--peers", choices=["both", *KINDS], default="both")
     parser.add_argument("--seconds", type=int, default=130)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
