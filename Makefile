@@ -82,7 +82,7 @@ test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries 
 # Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
-test-rust: test-binaries ## run the tests of the Rust code
+test-rust: test-binaries ## run the Rust tests
 	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
 	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
 	wait $$! || status=1; cat $(WHOLE_REPORT); exit $$status
@@ -90,16 +90,16 @@ test-rust: test-binaries ## run the tests of the Rust code
 test-binaries:
 	$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
 
-test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the tests of the Python package, and compare the broker with Kafka's stored transcripts
+test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the Python tests, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long and not docs)
 
 test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the type stub and the types of the examples
 	$(call pytest,docs and not peer and not long)
 
-test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the examples of the manual with the oldest supported pyarrow, pandas, polars and DuckDB
+test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the manual's examples with the oldest supported pyarrow, pandas, polars and DuckDB
 	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or tables or query or pipelines or joins or send or features or schemas or find'
 
-test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
+test-portable: ## run the log and store tests with the portable (non-Linux) file operations
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
 
 test-peers: TIMEOUT := 900
@@ -109,7 +109,7 @@ test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the t
 # The oldest PostgreSQL that a capture supports, and the newest.
 POSTGRES_VERSIONS := 14 18
 test-postgres: TIMEOUT := 900
-test-postgres: $(INSTALLED) peers ## run the tests of captures and sinks with the oldest and the newest PostgreSQL, from conda-forge
+test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the oldest and newest PostgreSQL, from conda-forge
 	for version in $(POSTGRES_VERSIONS); do tests/install.sh postgres $$version; \
 	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
 
@@ -117,12 +117,12 @@ test-postgres: $(INSTALLED) peers ## run the tests of captures and sinks with th
 TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
-soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers ## run what is too long for CI: many seeds, long faults, other systems
+soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
 	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 
-setup: ## install the system packages of test-peers with apt-get, as root; WINE=1 adds those of wheel-windows
+setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
 	tests/install.sh system $(if $(WINE),wine)
 
 peers: $(TOOLS) ## install Apache Kafka, franz-go, Kerberos and SeaweedFS inside the checkout
@@ -134,7 +134,7 @@ kcat chromium: setup
 wine: WINE := 1
 wine: setup
 
-verify: $(TOOLS) ## check the format, lints, Python types, each set of features, and the lock file of the fuzz targets
+verify: $(TOOLS) ## check formatting, lints, Python types, import layers, feature sets and the fuzz targets' lock file
 	cargo fmt --check && rustfmt --edition 2024 --check $(API_FILES)
 	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
@@ -145,13 +145,13 @@ verify: $(TOOLS) ## check the format, lints, Python types, each set of features,
 	  $(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
 
-doc: $(BUILDER) ## build the documentation of the crates, and check its links
+doc: $(BUILDER) ## build the Rust API documentation, and check its links
 	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
 
-docs: $(VENV)/.docs ## build the site of the manual in site/, and check its links
+docs: $(VENV)/.docs ## build the manual in site/, and check its links
 	$(BIN)/zensical build --strict --clean
 
-fix: $(TOOLS) ## format the code, and apply the fixes of the linters
+fix: $(TOOLS) ## format the code, and apply lint fixes
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt && rustfmt --edition 2024 $(API_FILES)
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
@@ -164,7 +164,7 @@ QUIX ?= .peers/quixstreams/bin/python
 BENCH ?= tail views floor broker clients frames questions pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
-bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## write the tables of docs/benchmarks.md, in about an hour; BENCH=frames selects one
+bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/benchmarks.md, in about an hour; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
 	for name in $(BENCH); do \
 	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \
@@ -175,20 +175,20 @@ bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## write the tables of docs/benchmar
 	$(BIN)/python -m pip --python $(@D)/bin/python install -q --no-compile --group $*
 	$(@D)/bin/python -c 'import $*' && touch $@
 
-bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
+bench-micro: ## benchmark individual modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)
 	$(if $(ONLY),,cargo bench --bench large_cluster)
 
 fuzz: ## fuzz each parser, for FUZZ_SECONDS (30) per target
 	tests/fuzz/run.sh
 
-corpus: ## write the seeds of the fuzz targets again
+corpus: ## regenerate the seed corpus for the fuzz targets
 	STRANDLINE_CORPUS=write cargo test $(LOCKED) $(ALL) --test it fuzz_corpus
 
-notebooks: $(INSTALLED) $(VENV)/.notebooks ## run the notebooks, and store the output of their cells
+notebooks: $(INSTALLED) $(VENV)/.notebooks ## run the notebooks, and save their outputs
 	PYTHONPATH=tests $(BIN)/python tests/python/write_notebooks.py
 
-pictures: $(TOOLS) $(INSTALLED) ## take the pictures of the console in docs/pictures, with Chromium
+pictures: $(TOOLS) $(INSTALLED) ## regenerate the console screenshots in docs/pictures, with Chromium
 	PYTHONPATH=tests $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created

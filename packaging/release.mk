@@ -16,14 +16,14 @@ PROFILE ?= release
 newest = "$$(ls -t dist/$(1) | head -n 1)"
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
-wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, and for Windows, in dist/
+wheels: $(CROSS) notices ## build the wheels for Linux (x86-64 and ARM64, glibc 2.17 or later) and Windows in dist/
 	$(WITH_RUST_FOR) x86_64-unknown-linux-gnu maturin build $(LOCKED) $(MANYLINUX) --target x86_64-unknown-linux-gnu
 	tests/wheels/try_pythons.sh $(call newest,strandline-*_x86_64.whl)
 	$(WITH_RUST_FOR) $(ARM) maturin build $(LOCKED) $(MANYLINUX) --target $(ARM)
 	tests/wheels/try_arm.sh $(call newest,strandline-*_aarch64.whl)
 	$(MAKE) --no-print-directory wheel-windows
 
-wheel-windows: $(BUILDER) notices ## build the wheel for Windows with MinGW in dist/, and try it under Wine
+wheel-windows: $(BUILDER) notices ## build the Windows wheel with MinGW in dist/, and test it under Wine
 	@command -v wine >/dev/null && command -v x86_64-w64-mingw32-gcc >/dev/null \
 	  || { echo "the wheel for Windows needs Wine and MinGW: on Debian, make setup WINE=1 installs them" >&2; exit 1; }
 	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) $(PACKED) --target $(MINGW) --out dist
@@ -34,11 +34,11 @@ HOST := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux2014,$(if $(findstring musl,$(HOST)),--compatibility musllinux_1_2))
 TRY := $(PYTHON) tests/wheels/try_installed.py
 
-wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
+wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this platform in dist/, and test it
 	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked $(PACKED) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
 	$(TRY) $(call newest,*.whl)
 
-sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
+sdist: $(BUILDER) notices ## build the source distribution in dist/, and test a wheel that pip builds from it
 	$(BIN)/maturin sdist --out dist
 	$(TRY) $(call newest,strandline-[0-9]*.tar.gz)
 
@@ -48,13 +48,13 @@ BUILT := $(CARGO_TARGET_DIR)/$(HOST)/$(PROFILE)
 
 # Only Python and Visual Studio bring the C runtime to Windows, so the binary contains it.
 binary: export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS := -C target-feature=+crt-static
-binary: $(if $(findstring --zig,$(PORTABLE)),$(CROSS)) notices ## pack the plain binary for this system in dist/
+binary: $(if $(findstring --zig,$(PORTABLE)),$(CROSS)) notices ## package the standalone binary for this platform in dist/
 	PATH="$$PWD/$(BIN):$$PATH" $(BUILD) --locked --profile $(PROFILE) --bin strandline
 	$(BUILT)/strandline$(EXE) --version
 	mkdir -p dist
 	tar -czf dist/strandline-$(VERSION)-$(HOST).tar.gz LICENSE* -C $(BUILT) strandline$(EXE)
 
-notices: LICENSE-THIRD-PARTY ## collect the licence notices of the crates, which wheels then carry
+notices: LICENSE-THIRD-PARTY ## collect the third-party license notices to include in the wheels
 
 LICENSE-THIRD-PARTY: Cargo.lock packaging/notices.py
 	$(PYTHON) packaging/notices.py > $@
@@ -62,7 +62,7 @@ LICENSE-THIRD-PARTY: Cargo.lock packaging/notices.py
 CHECKERS := .peers/checkers/bin
 DENY := $(CHECKERS)/cargo-deny --locked --manifest-path src/bindings/python/Cargo.toml --exclude-dev check --config packaging/deny.toml
 
-licenses: $(CHECKERS) ## check the licences and the origins of the crates
+licenses: $(CHECKERS) ## check the licenses and sources of all crates
 	$(DENY) licenses sources
 
 advisories: $(CHECKERS) ## check the crates against the RustSec database, which it fetches
