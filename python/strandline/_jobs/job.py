@@ -5,10 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Generic, Literal
 
-from strandline._jobs import registry, upstream
 from strandline._jobs.identity import JobId
 from strandline._jobs.run import Run, halt, running_here
-from strandline._jobs.runner import StatusT
+from strandline._jobs.status import StatusT
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -82,6 +81,8 @@ class BaseJob(ABC, Generic[StatusT]):
         return self._run(until, lists_failure=False)
 
     def _run(self, until: str | None, *, lists_failure: bool) -> StatusT:
+        from strandline._jobs import upstream
+
         self._stop_earlier()
         runner = self._new_runner(until)
         runner.lists_failure = lists_failure
@@ -132,6 +133,8 @@ class BaseJob(ABC, Generic[StatusT]):
         JobError
             If the job is running, or the name belongs to another kind of job.
         """
+        from strandline._jobs import registry
+
         job = JobId(self._kind, self.name)
         run = running_here(self._client, job)
         if run is not None and run._runner.final_state is None:

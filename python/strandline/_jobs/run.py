@@ -8,15 +8,12 @@ import logging
 import math
 import sys
 import threading
-from concurrent.futures import CancelledError, Future, wait
 from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
-from strandline._jobs import upstream
 from strandline._jobs.display import html_table
-from strandline._jobs.health import RETRY
-from strandline._jobs.runner import StatusT
+from strandline._jobs.status import StatusT
 from strandline.errors import ClosedError, KafkaError
 
 if TYPE_CHECKING:
@@ -160,6 +157,10 @@ class Run(Generic[StatusT]):
         JobError
             If the job fails or is stopped first, or an upstream job is failed or lost.
         """
+        from concurrent.futures import Future, wait
+
+        from strandline._jobs import upstream
+
         seconds = None if timeout is None else convert.seconds("timeout", timeout)
         runner = self._runner
         cancelled = threading.Event()
@@ -197,6 +198,10 @@ class Run(Generic[StatusT]):
         return [*ordered, self]
 
     def _catch_up(self, cancelled: threading.Event) -> None:
+        from concurrent.futures import CancelledError
+
+        from strandline._jobs.health import RETRY
+
         def pause(seconds: float) -> None:
             if cancelled.wait(seconds):
                 raise CancelledError

@@ -10,7 +10,7 @@ import warnings
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -21,7 +21,7 @@ from strandline._jobs.health import RETRY, Health
 from strandline._jobs.identity import JobId
 from strandline._jobs.publisher import Publisher
 from strandline._jobs.registry import Report, Update
-from strandline._jobs.status import JobStatus
+from strandline._jobs.status import StatusT
 from strandline._jobs.topics import exists
 from strandline.scan import Committed
 
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from strandline._base.clients import Connected
-
-StatusT = TypeVar("StatusT", bound=JobStatus)
 
 LOG = logging.getLogger("strandline")
 # In seconds: how long a job waits for an input before it warns, and the time limit for measuring lag.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -105,3 +105,6 @@ class PipelineStatus(JobStatus):
         wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
         wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
         return f"{_Counts.__repr__(self)[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"
+
+
+StatusT = TypeVar("StatusT", bound=JobStatus)

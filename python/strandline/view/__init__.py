@@ -9,7 +9,6 @@ from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
 from strandline._sql import names
-from strandline._sql.query import options_and_tables
 from strandline._sql.tables import quoted
 from strandline.view._specs import QuerySpec, ViewSpec
 from strandline.view._status import ViewStatus
@@ -172,6 +171,8 @@ class View(BaseJob[ViewStatus]):
         **tables: Any,
     ) -> None:
         """Validate the arguments without sending a request."""
+        from strandline._sql.query import options_and_tables
+
         needs("duckdb", "a view", refuses_older=True)
         needs("pyarrow", "a view", refuses_older=True)
         for keyword, table in tables.items():

@@ -58,3 +58,9 @@ def test_a_job_loads_only_the_libraries_that_it_uses(tmp_path: Path) -> None:
         "totals",
         "view",
     ], ended.stderr
+
+
+def test_importing_a_job_type_does_not_load_its_runtime() -> None:
+    program = "import sys, strandline.pipeline, strandline.view; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", program], text=True).split())
+    assert not loaded & {"strandline._jobs.runner", "strandline._jobs.registry", "strandline._sql.query"}
