@@ -50,10 +50,13 @@ _CONFIGS = {
 class Arrivals:
     """Waits for committed records. It connects at its first wait, so a job that never catches up pays nothing."""
 
-    def __init__(self, client: Connected, pause: Callable[[float], object]) -> None:
-        """Create it. `pause` waits, and may raise to end a wait."""
+    def __init__(
+        self, client: Connected, pause: Callable[[float], object], stopped: futures.Future[bool] | None = None
+    ) -> None:
+        """Create it. `pause` raises once the job is stopped. A wait polls it, unless `stopped` signals that moment."""
         self._client = client
         self._pause = pause
+        self._stop_signals = [] if stopped is None else [stopped]
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consumer: AsyncConsumer | None = None
         self._assigned: set[tuple[str, int]] = set()
@@ -78,7 +81,9 @@ class Arrivals:
             self._ends = data_ends
             self.look = LOOK
         seconds = self.look if seconds is None else seconds
-        stop_check_interval = min(self.look / 4, _MAX_SLICE)
+        # The main thread must wake up to handle Ctrl-C.
+        must_poll = not self._stop_signals or threading.current_thread() is threading.main_thread()
+        stop_check_interval = min(self.look / 4, _MAX_SLICE) if must_poll else None
         self.look = min(2 * self.look, MAX_LOOK)
         if not ends:
             self._pause(seconds)
@@ -89,7 +94,8 @@ class Arrivals:
         self._pause(0)
         arrival = asyncio.run_coroutine_threadsafe(self._await_record(dict(ends), seconds), self._loop)
         try:
-            while not futures.wait([arrival], stop_check_interval).done:
+            awaited = [arrival, *self._stop_signals]
+            while arrival not in futures.wait(awaited, stop_check_interval, futures.FIRST_COMPLETED).done:
                 self._pause(0)
             if arrival.result():
                 self.look = LOOK

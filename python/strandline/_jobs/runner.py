@@ -8,6 +8,7 @@ import threading
 import uuid
 import warnings
 from abc import ABC, abstractmethod
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic
@@ -52,6 +53,21 @@ class _Stopped(Exception):
     """Ends a wait of a job that was stopped."""
 
 
+class StopSignal(threading.Event):
+    """A request to stop, which can also be awaited together with other futures."""
+
+    def __init__(self) -> None:
+        """Create a signal that is not set."""
+        super().__init__()
+        self.future: Future[bool] = Future()
+
+    def set(self) -> None:
+        """Request the stop. Repeated calls have no effect."""
+        super().set()
+        with suppress(InvalidStateError):
+            self.future.set_result(True)
+
+
 def _message(error: BaseException) -> str:
     return str(error) if isinstance(error, errors.JobError) else f"{type(error).__name__}: {error}"
 
@@ -77,7 +93,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         # Saved in the checkpoint, so that a run can see that another one has taken over.
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
-        self.stopping = threading.Event()
+        self.stopping = StopSignal()
         # Set once the start is fixed: each record that is sent afterwards is read.
         self.begun = threading.Event()
         self.has_query_failed = False

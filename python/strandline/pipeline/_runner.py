@@ -137,7 +137,7 @@ class Runner(BaseRunner[PipelineStatus]):
             with closing(StepWriter(self.spec, self.client, self.pause)) as writer:
                 steps = self.begin(writer)
                 self.note_begun()
-                with closing(Arrivals(self.client, self.pause)) as arrivals:
+                with closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals:
                     steps.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True

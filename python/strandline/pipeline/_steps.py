@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
-from strandline._jobs.arrivals import LOOK
+from strandline._jobs.arrivals import LOOK, MAX_LOOK
 from strandline._jobs.display import newest_rows
 from strandline._jobs.pace import StepPace
 from strandline._jobs.topics import exists
@@ -92,10 +92,12 @@ class Steps:
         self.fed: dict[Key, Fed] = {}
         self.known_ends: dict[Key, int] = {}
         self.drained: list[Key] = []
+        # The offsets of the inputs that the current step has found unchanged, including uncommitted records.
+        self.unchanged: dict[str, Ranges] = {}
         # What it waits for, its last closed window, and since when both are the same.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
-        self.committed_at = self.chores_at = runner.now()
+        self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
         self.published_wall: int | None = None
         self.pace = StepPace()
         # Whether the last step has read all that it could see, in a run that follows its inputs.
@@ -154,12 +156,15 @@ class Steps:
         """Take steps until the run is stopped, or has reached its end."""
         # An idle time is measured to a tenth of its length.
         longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
-        while (seconds := self.take()) is not None:
+        is_dormant = False
+        while (seconds := self.take(is_dormant=is_dormant)) is not None:
+            is_dormant = False
             self.runner.pause(seconds)
             if self.has_caught_up and not seconds:
                 # The wall clock may close open windows, which no record announces.
                 is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
                 arrivals.wait(self._seen_ends(), min(longest_wait, LOOK if is_timed else arrivals.look))
+                is_dormant = arrivals.look == MAX_LOOK
             self.writer.heartbeat()
             if self.runner.publisher.is_superseded:
                 self.runner.ownership.check()
@@ -169,11 +174,15 @@ class Steps:
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
         return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
 
-    def take(self) -> float | None:
-        """Take one step. Return the least seconds until the next one, or `None` if the run has reached its end."""
+    def take(self, *, is_dormant: bool = False) -> float | None:
+        """Take one step. Return the least seconds until the next one, or `None` if the run has reached its end.
+
+        `is_dormant` means that no record has arrived for many steps, so this one probably only measures idle time.
+        """
         runner, lanes = self.runner, self.windows.lanes
         began = runner.now()
         self.has_caught_up = False
+        self.unchanged = self._unchanged_inputs() if is_dormant else {}
         ends = self._ends()
         if self.until is not None and runner.targets is None:
             runner.targets = dict(ends)
@@ -185,7 +194,10 @@ class Steps:
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
-            runner.ownership.check_topic()
+            # A deleted state topic must be noticed within `MAX_LOOK`. Every commit checks it too.
+            next_chores_at = began + (began - self.chores_at)
+            if not is_dormant or next_chores_at >= self.topic_checked_at + MAX_LOOK:
+                self._check_state_topic()
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait(ends))
@@ -216,11 +228,31 @@ class Steps:
             self.runner.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
+    def _check_state_topic(self) -> None:
+        self.runner.ownership.check_topic()
+        self.topic_checked_at = self.runner.now()
+
+    def _unchanged_inputs(self) -> dict[str, Ranges]:
+        """Return the offsets of the inputs whose high watermarks equal their last known committed ends.
+
+        A committed end lies between those two, so one request answers for both isolation levels.
+        """
+        unchanged = {}
+        for name in self.spec.rows:
+            # The high watermarks of such an input must be read after the watermarks of its upstream pipelines.
+            if name in self.watermarks and self.watermarks[name].exists:
+                continue
+            bounds = self.readers[name].bounds(isolation_level="read_uncommitted")
+            if all(end == self.known_ends.get((name, partition)) for partition, (_, end) in bounds.items()):
+                unchanged[name] = bounds
+        return unchanged
+
     def _ends(self) -> dict[Key, int]:
         """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
         ends = {}
         for name, rows in self.spec.rows.items():
-            for partition, (first, end) in self.readers[name].bounds().items():
+            bounds = self.unchanged.get(name) or self.readers[name].bounds()
+            for partition, (first, end) in bounds.items():
                 if (name, partition) not in self.windows.lanes:
                     self.windows.open(name, partition, first)
                 if (needed := (lane := self.windows.lanes[name, partition]).next) < first:
@@ -322,7 +354,7 @@ class Steps:
         candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
         watermarks: dict[Key, int] = {}
         for name in {name for name, _ in candidates}:
-            found = self.readers[name].bounds(isolation_level="read_uncommitted")
+            found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
             if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
@@ -499,7 +531,7 @@ class Steps:
         for mark in marks.values():
             mark.time, mark.quiet = windows.watermark, quiet
         self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
-        runner.ownership.check_topic()
+        self._check_state_topic()
         changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
         self.writer.write_step(results, rejected, state, offsets, marks, changes)
         if results:

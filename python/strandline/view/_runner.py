@@ -135,7 +135,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
                 raise ValueError(f"its query reads topic {self.name}, which stores its own result: rename the view")
             with (
                 self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log,
-                closing(Arrivals(self.client, self.pause)) as arrivals,
+                closing(Arrivals(self.client, self.pause, self.stopping.future)) as arrivals,
             ):
                 Steps(self, log, query).run(arrivals)
 

@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -9,6 +10,9 @@ import pytest
 import strandline as sl
 from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.pace import StepPace
+from strandline.pipeline._runner import Runner
+from strandline.pipeline._writer import StepWriter
+from support import pipelines
 
 # Longer than the timeout of a test, so only a record can end such a wait.
 FOR_EVER = 1000.0
@@ -80,6 +84,54 @@ def test_records_that_the_job_has_read_end_no_wait(cluster: sl.Cluster) -> None:
             producer.send("in", "read", partition=0).result()
         arrivals.wait({("in", 0): 5}, FOR_EVER)
         assert len(checks) >= 3
+
+
+def test_a_stop_ends_a_wait_without_polling(cluster: sl.Cluster) -> None:
+    stopped: Future[bool] = Future()
+    is_waiting = threading.Event()
+
+    def pause(_: float) -> None:
+        if stopped.done():
+            raise InterruptedError
+        is_waiting.set()
+
+    with ThreadPoolExecutor() as pool, closing(Arrivals(cluster, pause, stopped)) as arrivals:
+        waiter = pool.submit(arrivals.wait, {("in", 0): 0}, FOR_EVER)
+        is_waiting.wait()
+        stopped.set_result(True)
+        assert isinstance(waiter.exception(), InterruptedError)
+
+
+@pytest.mark.parametrize("is_dormant", [False, True])
+def test_a_dormant_pipeline_sees_the_same_changes(cluster: sl.Cluster, is_dormant: bool) -> None:
+    pipeline = pipelines.pipeline(cluster, idle="30s")
+    now = 0.0
+    runner = Runner(pipeline._spec, pipeline._query(), cluster, now=lambda: now)
+
+    def advance(seconds: int) -> None:
+        nonlocal now
+        for _ in range(seconds // 3):
+            now += 3
+            steps.take(is_dormant=is_dormant)
+
+    with closing(StepWriter(pipeline._spec, cluster)) as writer:
+        steps = runner.begin(writer)
+        advance(6)
+        pipelines.send(cluster, [100])
+        with cluster.producer(transactional_id="writer") as producer, producer.transaction():
+            producer.send("in", {"ts": 200}, partition=1).result()
+            advance(60)
+            assert (runner.status.read, runner.status.written) == (1, 0)
+        pipelines.settle(cluster, "writer")
+        cluster.admin().create_partitions("in", 3)
+        pipelines.send(cluster, [300], partition=2)
+        advance(30)
+        assert (runner.status.read, runner.status.written) == (3, 0)
+        advance(3)
+        assert runner.status.written == 3
+        cluster.topic("p-state").delete()
+        with pytest.raises(sl.PipelineError, match="p-state was deleted"):
+            advance(9)
 
 
 def test_a_wait_uses_no_group_and_creates_no_topic(cluster: sl.Cluster) -> None:
