@@ -8,7 +8,6 @@ from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
-from strandline._sql import names
 from strandline._sql.tables import quoted
 from strandline.view._specs import QuerySpec, ViewSpec
 from strandline.view._status import ViewStatus
@@ -218,6 +217,8 @@ class View(BaseJob[ViewStatus]):
         return ViewRunner(self._spec, self._client, until)
 
     def _reads(self) -> set[str]:
+        from strandline._sql import names
+
         return names.possible_topics(self._spec.query.text, self._spec.query.tables)
 
     def _writes(self, topic: str) -> bool:
