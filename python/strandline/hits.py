@@ -59,7 +59,9 @@ def _reporter(progress: Progress | None) -> Iterator[Callable[[int, int], object
     if callable(progress):
         yield progress
     elif progress:
-        with needs("tqdm.auto", "progress=True (a function does without)").tqdm(desc="find", unit=" offsets") as bar:
+        with needs("tqdm.auto", "progress=True (but not a progress callback)").tqdm(
+            desc="find", unit=" offsets"
+        ) as bar:
 
             def move(done: int, total: int) -> None:
                 bar.total = total

@@ -24,7 +24,7 @@ def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator
         yield from _called(batches, progress)
     elif progress:
         # In a notebook the bar is a widget, in a terminal a line.
-        bars = needs("tqdm.auto", "progress=True (a function does without)")
+        bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
         _, total = batches.progress
         with bars.tqdm(total=total, desc=topic, unit=" offsets", unit_scale=True) as bar:
             yield from _called(batches, lambda read, _: _moved(bar, read))
@@ -38,7 +38,7 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
     if callable(progress):
         yield progress
     elif progress:
-        bars = needs("tqdm.auto", "progress=True (a function does without)")
+        bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
         with bars.tqdm(desc=what, unit=f" {unit}") as bar:
             yield lambda done, failed: _worked(bar, done, failed)
     else:
@@ -47,7 +47,7 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
 
 def of_moves() -> Callable[[MoveProgress], None]:
     """Return a function that shows the progress of moves as a bar. The bar ends when the function is dropped."""
-    bar = needs("tqdm.auto", "progress=True (a function does without)").tqdm(desc="moves", unit=" partitions")
+    bar = needs("tqdm.auto", "progress=True (but not a progress callback)").tqdm(desc="moves", unit=" partitions")
 
     def show(progress: MoveProgress) -> None:
         bar.total = progress.partitions

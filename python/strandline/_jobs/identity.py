@@ -34,7 +34,7 @@ class JobId(NamedTuple):
     def check_name(self) -> None:
         """Reject a name that cannot be part of the names of the job's topics."""
         if not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII):
-            raise ValueError(f"{self.title}: it must be a name that a topic could have")
+            raise ValueError(f"{self.title}: it must be a valid topic name")
 
 
 def state_topic_of(name: str) -> str:

@@ -83,7 +83,10 @@ class Lineage:
     def remedy(self, topic: str) -> str:
         """Return what a job needs whose saved id does not fit the topic."""
         if self.is_hidden:
-            return f"the permission DescribeConfigs on topic {topic}, which has a new id, to see whether it was moved"
+            return (
+                f"the permission DescribeConfigs on topic {topic}, whose ID has changed, to check whether it was "
+                "migrated"
+            )
         return f"reset(start='earliest'), because topic {topic} was deleted and recreated"
 
     def check_failovers(self, job: JobId, destination: str, saved_failovers: int) -> None:

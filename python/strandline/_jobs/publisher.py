@@ -169,7 +169,7 @@ class Publisher:
         return min(brokers, _REPLICAS) if brokers > 1 else None
 
     def _warn_of_foreign_topic(self) -> None:
-        self._warn(f"topic {self._job.state_topic} belongs to something else, so give the job another name")
+        self._warn(f"topic {self._job.state_topic} is used for another purpose, so rename the job")
 
     def _warn(self, cause: object) -> None:
         if not self._has_warned and not self._closed.is_set():

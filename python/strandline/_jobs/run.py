@@ -104,7 +104,7 @@ class Run(Generic[StatusT]):
             self._runner.run()
         except BaseException as error:  # status, wait and stop raise it
             if isinstance(error, ClosedError) and not self._runner.has_query_failed:
-                LOG.info("%s has stopped with its cluster", self._runner.title)
+                LOG.info("%s has stopped because its cluster was closed", self._runner.title)
             else:
                 self._error = error
                 LOG.error("%s has stopped: %s", self._runner.title, error)

@@ -140,7 +140,7 @@ def _create_links(jobs: list[BaseJob[Any]], *, keep_going: bool = False) -> None
 def _end_process(signals: list[int]) -> None:
     """End the process as a kill does, which each job survives, because a step may wait for brokers that are down."""
     try:
-        LOG.warning("ending %g s after the signal: the next run repeats the steps that are not committed", DEADLINE)
+        LOG.warning("exiting %g s after the signal: the next run repeats any uncommitted micro-batches", DEADLINE)
     finally:
         os._exit(128 + signals[0])
 
@@ -189,7 +189,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
         deadline.cancel()
         if not signals:
             for harm in filter(None, (run._runner.left_behind() for run in runs().values())):
-                print(f"strandline: all jobs of the file have stopped, and {harm}", file=sys.stderr)
+                print(f"strandline: all jobs in the file have stopped, and {harm}", file=sys.stderr)
     if not (keep_going and signals):
         for run in runs().values():
             run.status()

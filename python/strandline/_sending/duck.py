@@ -19,6 +19,6 @@ def children(kind: Any) -> list[Any]:
 def wrong_exports(column: str, kind: Any, verb: str = "is") -> Iterator[str]:
     """Yield a sentence for each such type in a column, at any depth."""
     if str(kind) in _EXPORTED_WRONGLY:
-        yield f"column {column!r} {verb} {kind}, which DuckDB exports wrongly: cast it to VARCHAR"
+        yield f"column {column!r} {verb} {kind}, which DuckDB exports incorrectly: cast it to VARCHAR"
     for child in children(kind):
         yield from wrong_exports(column, child, "contains")

@@ -115,8 +115,8 @@ class _Columns:
                         self.notes.setdefault(name, "objects")
                     return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
             if not self.is_json and self.is_field(name):
-                found = f"column {name!r} has objects without one type, so they are written as the text of their JSON"
-                warnings.warn(f"{found}: give it a type of Arrow", stacklevel=1)
+                found = f"column {name!r} contains objects of mixed types, so they are written as JSON strings"
+                warnings.warn(f"{found}: convert it to an Arrow type", stacklevel=1)
         elif self.value_format != "json":
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
                 cells = [it.as_py() if isinstance(it, pa.Scalar) else it for it in cells]
@@ -127,8 +127,8 @@ class _Columns:
             except (pa.ArrowException, TypeError, ValueError) as error:
                 if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
                     raise ValueError(f"column {name!r}: {error}") from error
-                found = f"column {name!r} is sent as JSON, because UTF-8 lacks {error.object[error.start]!r}"
-                warnings.warn(f"{found}: remove this half of a character to keep its type", stacklevel=5)
+                found = f"column {name!r} is sent as JSON, because UTF-8 cannot encode {error.object[error.start]!r}"
+                warnings.warn(f"{found}: remove this lone surrogate to keep the column's type", stacklevel=5)
                 return pa.array(self.texts(cells, name), pa.large_string())
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
             self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
@@ -289,7 +289,7 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
     if groups == {int}:
         with suppress(pa.ArrowException, OverflowError):
             return pa.array(cells, pa.uint64(), from_pandas=True)
-        raise ValueError(f"column {name!r} has integers that no type of 64 bits holds: convert them to text")
+        raise ValueError(f"column {name!r} has integers that do not fit in 64 bits: convert them to text")
     kinds = ", ".join(sorted({type(cell).__name__ for cell in cells if cell is not None}))
     raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
 
@@ -308,7 +308,7 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
     try:
         return pa.array(map(pairs, cells), pa.map_(pa.string(), pa.binary()))
     except (pa.ArrowException, TypeError, KeyError) as error:
-        raise ValueError(f"headers: column {name!r} must have dicts or pairs of text and bytes: {error}") from error
+        raise ValueError(f"headers: column {name!r} must contain dicts or (str, bytes) pairs: {error}") from error
 
 
 def _of_frame(data: object, columns: _Columns) -> object:
@@ -333,7 +333,7 @@ def _of_frame(data: object, columns: _Columns) -> object:
                 warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
-        raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")
+        raise TypeError("data is a LazyFrame, which has no rows yet: call collect() and send the result")
     elif (duckdb := imported("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
         for sentence in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
             warnings.warn(sentence, stacklevel=3)
@@ -424,7 +424,9 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
         closed = pa.array([dtype.closed] * len(series), pa.string())
         return pa.StructArray.from_arrays([*ends, closed], ["left", "right", "closed"], mask=pa.array(missing))
     if dtype.kind == "c":
-        raise ValueError(f"column {name!r} has complex numbers, which JSON lacks: send their real and imaginary parts")
+        raise ValueError(
+            f"column {name!r} has complex numbers, which JSON does not support: send their real and imaginary parts"
+        )
     if dtype.kind == "f":
         double = series.astype("float64")
         if not ((double == series) | missing).all():

@@ -28,7 +28,7 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
             return
         if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
             found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
-            advice = "so its partition depends on them: give all keys the same digits and fields"
+            advice = "so its partition depends on the other rows: use the same precision and fields for all keys"
             warnings.warn(f"{found}, {advice}", stacklevel=5)
             return
 
@@ -39,10 +39,12 @@ def check_key_cells(cells: list[object], name: str) -> None:
     present = [number for number in floats if not math.isnan(number)]
     if not present or any(number % 1 for number in present):
         return
-    advice = "so pandas probably made floats of integers: convert them with int()"
+    advice = "so pandas probably converted integers to floats: convert them with int()"
     if len(present) < len(floats):
-        raise ValueError(f"key: field {name!r} has whole floats and NaN, {advice}, and write None for NaN")
-    warnings.warn(f"key: field {name!r} has whole floats, {advice}", stacklevel=4)
+        raise ValueError(
+            f"key: field {name!r} contains whole-number floats and NaN, {advice}, and replace NaN with None"
+        )
+    warnings.warn(f"key: field {name!r} contains whole-number floats, {advice}", stacklevel=4)
 
 
 def check_key(series: pandas.Series, name: str) -> None:
@@ -63,7 +65,8 @@ def check_key(series: pandas.Series, name: str) -> None:
         return
     found = f"key: column {name!r} is {series.dtype} with whole numbers"
     advice = (
-        f"so pandas probably made floats of integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or "
+        f"so pandas probably converted integers to floats: use frame.astype({{{name!r}: 'Int64'}}) for integer "
+            "keys, or "
         "'Float64' for float keys"
     )
     if len(present) < len(series):
@@ -74,5 +77,8 @@ def check_key(series: pandas.Series, name: str) -> None:
 def warn_of_whole_floats(present: list[float], name: str) -> None:
     """Warn of a float key with nulls, which may have come from pandas. It is sent, because it may be meant as float."""
     if present and all(number % 1 == 0 for number in present):
-        sentence = f"key: column {name!r} has whole floats and a null, so pandas may have made floats of integers"
+        sentence = (
+            f"key: column {name!r} contains whole-number floats and a null, so pandas may have converted integers to "
+            "floats"
+        )
         warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)

@@ -44,7 +44,9 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
         names = [*_of_polars(polars.Struct(table.schema))]
     for name in names:
         if "\0" in name:
-            raise ValueError(f"the name {name!r} has U+0000, at which Arrow's C interface ends a name: rename it")
+            raise ValueError(
+                f"the name {name!r} contains U+0000, which terminates a name in the Arrow C data interface: rename it"
+            )
 
 
 def warn_of_range_index(table: object) -> None:
@@ -54,8 +56,8 @@ def warn_of_range_index(table: object) -> None:
         return
     for index in (table.schema.pandas_metadata or {}).get("index_columns", ()):
         if isinstance(index, dict) and index.get("name") not in (None, *table.schema.names):
-            found = f"the index {index['name']!r} of pandas is not sent, because the table has no column for it"
-            warnings.warn(f"{found}: send the frame of to_pandas()", stacklevel=3)
+            found = f"the pandas index {index['name']!r} is not sent, because the table has no column for it"
+            warnings.warn(f"{found}: call to_pandas() and send the DataFrame", stacklevel=3)
 
 
 def _of_pyarrow(field: Any) -> Iterator[str]:

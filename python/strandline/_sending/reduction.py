@@ -75,7 +75,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             return "value", str(value)
         case _ if kind.__name__ == "Interval":
             return "value", {"left": value.left, "right": value.right, "closed": value.closed}
-    raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
+    raise TypeError(f"{value!r} is {kind.__name__}, which JSON does not support: convert it to text or numbers")
 
 
 def is_list(value: object) -> bool:

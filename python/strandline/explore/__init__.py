@@ -145,17 +145,17 @@ def explore(
     if faults not in (1, 2):
         raise ValueError(f"faults is {faults!r}: it must be 1, or 2 for pairs")
     if not kinds or any(kind not in KINDS for kind in kinds):
-        raise ValueError(f"kinds is {kinds!r}: it must be a list of some of {', '.join(KINDS)}")
+        raise ValueError(f"kinds is {kinds!r}: it must be a list of values from {', '.join(KINDS)}")
     if workers is None:
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout, trace = convert.seconds("timeout", timeout), convert.paths("trace", trace)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
     _check_plain(outcome=outcome, done=done, reset=reset)
     if not all(map(os.path.exists, trace)):
-        raise ValueError(f"trace is {trace!r}: it must be a list of files and folders that exist")
+        raise ValueError(f"trace is {trace!r}: it must be a list of existing files and directories")
     only = None if schedule is None else parse(schedule)
     if only and not callable(program) and any(fault.kind in AT_LINES for fault in only):
-        raise ValueError(f"schedule is {schedule!r}: a command has no lines, so its faults must be at requests")
+        raise ValueError(f"schedule is {schedule!r}: a command is not traced, so it supports only request faults")
     chosen = [kind for kind in KINDS if kind in kinds]
     options = Options(outcome, reset, expect, only, faults, chosen, max_runs, repeats, workers, find_all, allow_stuck)
     with ExitStack() as stack:
@@ -259,15 +259,15 @@ def replay(
                 for _ in trial.play(()):
                     time.sleep(TICK)
             if trial.stuck:
-                raise ExplorationError(f"the {name} version does not finish without any fault: {trial.stuck}")
+                raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck}")
             written.update(trial.traffic.written())
             read.update(trial.traffic.topics().difference(trial.traffic.written()))
             for reason in early_ends(f"the {name} version", rules, [trial]):
                 warnings.warn(f"the replay may be incomplete: {reason}", stacklevel=2)
         if not written:
             raise ExplorationError(
-                "neither version has written to a topic, so there is nothing to compare: "
-                "the snapshot must have records that their groups have left to read"
+                "neither version has written to a topic, so there is nothing to compare: the snapshot must contain "
+                "records that their consumer groups have not read yet"
             )
         existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
         compared = comparison.chosen(wanted, written, existing)
@@ -277,7 +277,7 @@ def replay(
 def _check_positive(**values: float) -> None:
     for name, value in values.items():
         if not value > 0:
-            raise ValueError(f"{name} is {value!r}: it must be more than 0")
+            raise ValueError(f"{name} is {value!r}: it must be greater than 0")
 
 
 def _check_plain(**functions: object) -> None:

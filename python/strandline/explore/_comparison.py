@@ -28,9 +28,9 @@ def chosen(topics: Sequence[str] | None, written: Collection[str], existing: Col
         return sorted(written)
     advice = f"the versions write to {', '.join(sorted(written))}"
     if unknown := [name for name in topics if name not in existing]:
-        raise ValueError(f"topics has {unknown[0]!r}, which does not exist after either version: {advice}")
+        raise ValueError(f"topics contains {unknown[0]!r}, which does not exist after running either version: {advice}")
     if not any(name in written for name in topics):
-        raise ValueError(f"topics is {list(topics)!r}: it must have a topic that is written, and {advice}")
+        raise ValueError(f"topics is {list(topics)!r}: it must include an output topic ({advice})")
     return list(topics)
 
 

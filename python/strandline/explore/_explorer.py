@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from strandline.explore._schedule import Kind, Schedule
 
 _NEVER = (
-    "what no exploration tries: other input than that of the seed, such as a larger batch; another order of threads; "
-    "a broker that fails; a library's own exceptions, apart from a database driver's OperationalError; "
-    "SIGTERM, Ctrl-C or a cancellation during the work; and a crash inside a line or a library"
+    "scenarios outside the explorer's scope: input other than the seed, such as a larger batch; other thread "
+    "interleavings; broker failures; library-specific exceptions, except a database driver's OperationalError; "
+    "SIGTERM, Ctrl-C or cancellation during processing; and crashes within a line or a library"
 )
 
 
@@ -171,19 +171,19 @@ class Explorer:
     def _add_doubts(self, points: search.Points) -> None:
         """Add what no run has covered, and what makes a report without findings doubtful."""
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
-            self._report.not_tried.append(f"{some(lines)}, which no run has reached")
+            self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_NEVER)
         options, results, warnings = self._options, self._report.results, self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
-            warnings.append("outcome returns a set, which cannot show work that is done twice: return a list")
+            warnings.append("outcome returns a set, which hides duplicate work: return a list")
         if options.schedule is None and not points.working and any(kind in AT_LINES for kind in options.kinds):
-            advice = "poll and work in different lines, and name installed packages in trace="
+            advice = "poll and process records on separate lines, and list installed packages in trace="
             warnings.append(
-                "no line that works on a record is a point, so a loss by auto-commit cannot show: "
+                "no line that processes a record is a crash point, so data loss from auto-commit cannot be detected: "
                 + ("pass a function instead of a command" if self._launcher.is_command else advice)
             )
         if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
-            warnings.append(f"{missed} of {len(results)} schedules have not reached their points")
+            warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
     def _learn(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
@@ -196,7 +196,7 @@ class Explorer:
             self._patience = 4 * (monotonic() - began)
             trials = [played.trial for played in plain]
             if stuck := [trial.stuck for trial in trials if trial.stuck]:
-                raise ExplorationError(f"the program does not finish without any fault: {stuck[0]}")
+                raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = plain[0].work
@@ -204,20 +204,20 @@ class Explorer:
             only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
             if any(only):
                 raise ExplorationError(
-                    f"two runs without faults have different outcomes: only one has {judge.listed(only[0])}, and only "
-                    f"the other {judge.listed(only[1])}. Pass an outcome= that leaves out times and random ids, and "
-                    "reset= if the program keeps data outside run.folder"
+                    f"two runs without faults have different outcomes: only one contains {judge.listed(only[0])}, and "
+                    f"only the other {judge.listed(only[1])}. Pass an outcome= that excludes timestamps and random "
+                    "IDs, and reset= if the program stores data outside run.folder"
                 )
         if not self._expected:
             raise ExplorationError(
-                "the outcome of a run without faults is empty, so no loss could show: let seed= write the program's "
-                "input, and pass outcome= if the program does not write its results to topics"
+                "the outcome of a run without faults is empty, so data loss cannot be detected: write the program's "
+                "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
         if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
             self._report.warnings.append(
-                f"the outcome has {judge.listed(left)} before the program has started, so a loss of that cannot show: "
-                "keep the work in run.folder, or pass a reset= that removes it"
+                f"the outcome contains {judge.listed(left)} before the program has started, so losing that work cannot "
+                "be detected: store results in run.folder, or pass a reset= that removes them"
             )
         self._report.warnings += early_ends("the program", self._rules, trials)
         return points
@@ -227,23 +227,25 @@ class Explorer:
         schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds, points.working)]
         if not schedules:
             raise ExplorationError(
-                f"the program has no point for the faults {', '.join(options.kinds)}: it must send one of the requests "
-                "that write, or run lines of a traced file equally often in each run"
+                f"the program has no crash point for the faults {', '.join(options.kinds)}: it must send a write "
+                "request, or execute a traced line the same number of times in every run"
             )
         passed = self._try(schedules, "single faults")
         if options.faults == 1:
-            not_tried.append("pairs of faults; faults=2 tries them")
+            not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
             firsts = [(one.schedule, search.named(one.points(), points.files, points.steady)) for one in passed]
             self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
-            not_tried.append(f"the faults {', '.join(left_out)}, which kinds= leaves out")
+            not_tried.append(f"the faults {', '.join(left_out)}, which kinds= excludes")
         if self._launcher.is_command:
-            not_tried.append("faults at lines, because the program is a command")
+            not_tried.append("line faults, because the program is a command")
         elif not any(isinstance(point, Line) for point in points.points):
-            not_tried.append("faults at lines, because no line of a traced file runs equally often in each run")
+            not_tried.append("line faults, because no traced line executes the same number of times in every run")
         if points.varying:
-            not_tried.append(f"{some(points.varying)}, whose counts differ between runs or reach {search.MOST_HITS}")
+            not_tried.append(
+                f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MOST_HITS}"
+            )
 
     def _try(self, schedules: list[Schedule], what: str) -> list[Trial]:
         """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
@@ -260,7 +262,7 @@ class Explorer:
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
             report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
-                report.warnings.append(f"max_runs={options.max_runs} leaves out {left} single faults")
+                report.warnings.append(f"max_runs={options.max_runs} skips {left} single faults")
         return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
 
     def _confirm(self, suspects: list[_Played]) -> None:
@@ -281,8 +283,8 @@ class Explorer:
         results = self._repeats(schedule)
         if not (reached := [result for result in results if result.verdict != "not reached"]):
             raise ExplorationError(
-                f'the program does not reach the points of the schedule "{name_of(schedule)}": '
-                "if its lines have moved, explore it without schedule="
+                f'the program does not reach the crash points of the schedule "{name_of(schedule)}": if its line '
+                "numbers have changed, explore it without schedule="
             )
         finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
         self._report.results.append(finding.result)

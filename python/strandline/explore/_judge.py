@@ -29,8 +29,8 @@ def _key(item: object) -> Hashable:
         return type(item), _key(dataclasses.astuple(item))
     if not isinstance(item, Hashable):
         raise TypeError(
-            f"the outcome has a {type(item).__name__}, which cannot be compared: "
-            "return hashable values, or lists, dicts and dataclasses of them"
+            f"the outcome contains a {type(item).__name__}, which cannot be compared: return hashable values, or "
+            "lists, dicts and dataclasses of them"
         )
     return item
 
@@ -85,11 +85,11 @@ def sentence(expect: Expectation, expected: list[object], lost: list[object], do
     again = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
     new = [item for item in doubled if _key(item) not in known]
     if lost and new:
-        return f"the outcome has changed: it has {listed(new)} in place of {listed(lost)}"
+        return f"the outcome has changed: it contains {listed(new)} instead of {listed(lost)}"
     parts = [
         (lost if expect != "at_most_once" else [], "lost"),
         (again, "done more than once"),
-        (new, "done, which no run without faults does"),
+        (new, "produced only after a fault"),
     ]
     return "; ".join(f"{listed(items)} {_verb(items)} {what}" for items, what in parts if items)
 

@@ -118,7 +118,7 @@ class Launcher:
     def wait_ready(self) -> None:
         """Wait until the server has imported the program."""
         if not self._pipe.poll(_PATIENCE):
-            raise ExplorationError(f"importing the program has not ended after {_PATIENCE:g} s")
+            raise ExplorationError(f"importing the program timed out after {_PATIENCE:g} s")
         try:
             self._is_ready = self._pipe.recv()
         except (EOFError, ConnectionError):
@@ -183,7 +183,7 @@ class Instance:
         for event in events:
             self.latest[event["event"]] = event
             if event["event"] == "error":
-                raise ExplorationError(f"the explorer has failed, which is no fault of the program:\n{event['text']}")
+                raise ExplorationError(f"internal error in the explorer, not caused by the program:\n{event['text']}")
             if event["event"] == "exit":
                 self.exit_code = event["code"]
         self.events += events

@@ -129,7 +129,7 @@ class Report:
 
     def __repr__(self) -> str:
         """Return the findings, the number of runs by their verdicts, and what was not tried."""
-        lines = [str(finding) for finding in self.findings] or [f"no repeated run breaks {self.expect}"]
+        lines = [str(finding) for finding in self.findings] or [f"no reproducible violation of {self.expect}"]
         lines += [f"not counted: {doubt}" for doubt in self.doubts]
         counts = Counter(result.verdict for result in self.results)
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common())
@@ -147,30 +147,31 @@ def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
     """Return the usual remedy for a finding."""
     kind = schedule[-1].kind
     if result.verdict == "stuck":
-        return "no work is known to be lost. If the stack ends inside the client, the fault may be the client's"
+        return "no data loss was detected. If the stack trace ends inside the client library, the bug may be there"
     if is_loss and kind == "refuse":
-        return "look at the result of each delivery before the commit: flush also returns if a record was refused"
+        return "check the result of each delivery before committing: flush returns even if a record was rejected"
     if is_loss and kind == "raise" and result.verdict == "lost":
         return (
-            "after an exception, commit nothing that is not done. With auto-commit, close commits all that poll has "
-            'returned. If the program is meant to skip a record that fails, leave "raise" out of kinds='
+            "after an exception, commit only finished work. With auto-commit, close commits everything that poll has "
+            'returned. If the program is meant to skip failed records, omit "raise" from kinds='
         )
     if result.verdict == "changed":
         return (
-            "a record has counted twice, or not at all: write the results and the offsets in one transaction, "
-            "or make the work idempotent and commit after it"
+            "a record was counted twice or not at all: write the results and the offsets in one transaction, or make "
+            "processing idempotent and commit afterwards"
         )
     if is_loss and any("commits" in step and step.endswith("in the background") for step in result.story):
         return (
-            "commit an offset only after its work. With confluent-kafka set enable.auto.offset.store=false, and call "
-            "store_offsets after the work; with other clients turn auto-commit off"
+            "commit an offset only after processing its record. With confluent-kafka, set "
+            "enable.auto.offset.store=false and call store_offsets after processing; with other clients, disable "
+            "auto-commit"
         )
     if is_loss and kind == "hold":
         return "wait until the broker has acknowledged the records, and only then commit or mark the input as seen"
     if is_loss:
-        return "commit or acknowledge a record only after its work is durable"
+        return "commit or acknowledge a record only after its result is durable"
     if kind == "lose" and "Produce" in str(schedule[-1]):
-        return "the producer has sent the records again: set enable.idempotence=true, and leave retries to the client"
+        return "the producer resent the records: set enable.idempotence=true, and leave retries to the client"
     if kind == "zombie":
-        return "an instance may go on after it has lost its partitions: fence its writes, or make them idempotent"
+        return "an instance can keep running after it loses its partitions: fence its writes, or make them idempotent"
     return "write the results and the offsets in one transaction, or make the work idempotent"

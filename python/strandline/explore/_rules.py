@@ -61,5 +61,7 @@ def early_ends(name: str, rules: Rules, plain: Sequence[Trial]) -> list[str]:
     if not rules.done and (unread := rules.seeded.difference(*(trial.traffic.topics() for trial in plain))):
         reasons.append(f"{name} has not read the records in {some(sorted(unread))}: if it reads them later, pass done=")
     if any(trial.is_cut for trial in plain):
-        reasons.append(f"{name} got SIGTERM while it seemed to be working: let it read run.stopping, or raise timeout=")
+        reasons.append(
+            f"{name} received SIGTERM while it appeared to be busy: make it check run.stopping, or increase timeout="
+        )
     return reasons

@@ -94,20 +94,23 @@ def _fault(text: str) -> Fault:
     name, _, point = text.partition(":")
     kind = next((kind for kind in KINDS if kind == name), None)
     if kind is None:
-        raise ValueError(f"the schedule has {text!r}: a fault must begin with one of {', '.join(KINDS)}, and a colon")
+        raise ValueError(
+            f"the schedule contains {text!r}: a fault must begin with one of {', '.join(KINDS)}, followed by a colon"
+        )
     if kind in AT_LINES:
         if found := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
             return Fault(kind, Line(found[1], int(found[2]), int(found[4]), found[3] == "@"))
-        raise ValueError(f'the schedule has {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
+        raise ValueError(f'the schedule contains {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
     if kind == "refuse" and not point.startswith("Produce#"):
-        raise ValueError(f'the schedule has {text!r}: refuse needs a Produce, as in "refuse:Produce#1"')
+        raise ValueError(f'the schedule contains {text!r}: refuse needs a Produce request, as in "refuse:Produce#1"')
     if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
         return Fault(kind, Nth(found[1], int(found[2])))
     if (found := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and found[1] in COMMITS:
         return Fault(kind, Commit(found[1], found[2], int(found[3]), int(found[4])))
     raise ValueError(
-        f'the schedule has {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
-        f'"{kind}:OffsetCommit:orders[0]@1". The APIs are {", ".join(WRITES)}'
+        f'the schedule contains {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
+        f'"{kind}:OffsetCommit:orders[0]@1". The APIs are '
+        f"{', '.join(WRITES)}"
     )
 
 

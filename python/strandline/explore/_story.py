@@ -15,8 +15,8 @@ _LONGEST = 16
 # The error of the fault "refuse", which no client retries.
 REFUSAL = "INVALID_RECORD"
 _FAULTS = {
-    "refused": "the broker refuses the request that {}",
-    "held": "the broker does not get the request that {}",
+    "refused": "the broker rejects the request that {}",
+    "held": "the broker does not receive the request that {}",
     "response held": "the broker executes the request that {}, and has not responded yet",
     "response lost": "the broker executes the request that {}, and its response is lost",
 }

@@ -199,6 +199,6 @@ class Tracer:
         elif fault.kind == "raise":
             # Python stops tracing this thread, so the returns of its functions are not seen.
             self.work.ends(actor())
-            raise _injected()("the explorer raises this, as a failed write would")
+            raise _injected()("injected by the explorer to simulate a failed write")
         else:
             os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

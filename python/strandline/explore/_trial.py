@@ -43,11 +43,11 @@ if TYPE_CHECKING:
 # How often a run is looked at, in seconds.
 TICK = 0.02
 _RESTARTS = 5
-_NEEDS_DONE = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
-_NEEDS_ADDRESS = "\nit has sent no request to this run's cluster: it must take the address from run.config"
+_NEEDS_DONE = "\nif it does not commit all of its input, pass done=, a function that returns whether it has finished"
+_NEEDS_ADDRESS = "\nit sent no request to this run's cluster: it must read the address from run.config"
 # The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
 _LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
-_AT_LINES = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
+_AT_LINES = {"stall": "stalls at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
 
 
 class _Stuck(Exception):
@@ -122,9 +122,11 @@ class Trial:
             if not self.schedule:
                 raise
             name = name_of(self.schedule)
-            lines = [f'the run with the schedule "{name}" cannot be judged: {type(error).__name__}: {error}']
+            lines = [f'the run with the schedule "{name}" cannot be evaluated: {type(error).__name__}: {error}']
             lines += [f"  {number}. {step}" for number, step in enumerate(self.story(), 1)]
-            lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
+            lines.append(
+                "outcome= and done= must return even if work is lost or incomplete, such as when a file is missing"
+            )
             raise ExplorationError("\n".join(lines)) from error
 
     def story(self) -> list[str]:
@@ -167,7 +169,7 @@ class Trial:
 
     def _wake(self) -> None:
         if self._zombie is not None:
-            self._note("fault", "the first instance goes on")
+            self._note("fault", "the first instance resumes")
             self._zombie.signal(signal.SIGCONT)
             self._zombie = None
 
@@ -276,7 +278,7 @@ class Trial:
         assert isinstance(fault.point, Line)
         source = linecache.getline(event["file"], fault.point.line).strip()
         where = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
-        action = "is slow in the await at" if event["awaits"] else _AT_LINES[fault.kind]
+        action = "stalls in the await at" if event["awaits"] else _AT_LINES[fault.kind]
         place = self.traffic.marks[event["mark"]]
         self._steps.append(Step(place, "fault", f"the program {action} {where}"))
         self._after = len(self.instances), place
@@ -327,10 +329,10 @@ class Trial:
             if before == self._ended_at:
                 return False
         if not self.schedule:
-            raise _Stuck(f"it has ended with exit code {current.exit_code}")
+            raise _Stuck(f"it ended with exit code {current.exit_code}")
         self._failures += 1
         if self._failures > _RESTARTS:
-            raise _Stuck(f"it has ended {self._failures} times before its work was done")
+            raise _Stuck(f"it exited {self._failures} times before finishing its work")
         self._restart(f"the program {current.ending()}, and")
         return True
 
@@ -397,7 +399,7 @@ class Trial:
     def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
         """Note why the run is stuck, with the offsets, the stack and the output of the program."""
         current = (self._living() or self.instances)[-1]
-        lines = [reason + (", although it was requested to stop" if current.is_stopped else "")]
+        lines = [reason + (", although it was asked to stop" if current.is_stopped else "")]
         lines += [
             f"{name.topic}[{name.partition}] is committed up to offset {offset}, and has {left} more to read"
             for name, offset, left in offsets.positions(self._admin, self._inputs())

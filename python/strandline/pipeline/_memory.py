@@ -95,7 +95,9 @@ class Memory:
         try:
             return cast(table[column], kind)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
-            sentence = f"column {column!r} of {what} does not fit {kind}, its type in the schema of state {name!r}"
+            sentence = (
+                f"column {column!r} of {what} cannot be converted to {kind}, its type in the schema of state {name!r}"
+            )
             raise PipelineError(f"{sentence}: {error}") from error
 
     def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
@@ -150,7 +152,9 @@ class Memory:
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
         if missing := [it for it in needed if it not in result.column_names]:
-            raise PipelineError(f"{what} lacks the column {missing[0]!r} of its state: it has {result.column_names}")
+            raise PipelineError(
+                f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
+            )
         columns = {it: self._typed(name, result, it, what) for it in state.schema.names}
         own = {KEY: identities(map(columns.get, state.key)), TIME: pa.nulls(count, pa.int64()), TOMBSTONE: is_deleted}
         return pa.table(columns | own)
@@ -158,8 +162,8 @@ class Memory:
     def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
         replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
         if self.rows[name].has_others(replaced, spans[KEY]):
-            sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not get"
-            advice = "a call gets only the keys of its rows, so give a key that the query computes another name"
+            sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not receive"
+            advice = "each call receives only the state for its input keys, so rename a key that the query computes"
             warnings.warn(f"{sentence}: {advice}", stacklevel=1)
 
 

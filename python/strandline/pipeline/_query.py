@@ -299,7 +299,7 @@ class Query:
         columns = {it for it in parts if self.kinds.get(it[0]) == "pandas" and len(inputs[it[0]])} - self._logged
         if new := sorted(it for it in columns if pa.types.is_null(inputs[it[0]][it[1]].type)):
             self._logged |= {*new}
-            found = "pandas gets None, so a result may differ from that of a backfill"
+            found = "pandas receives None, so results may differ from a backfill"
             LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
 
     def _failures(self) -> tuple[type[BaseException], ...]:

@@ -130,7 +130,7 @@ class CaptureRunner(DatabaseRunner):
 
     def lost(self, problem: str) -> JobError:
         """Return the error for changes that the capture cannot get any more."""
-        return self.needs_reset(problem, "reread its tables and delete the keys that are gone")
+        return self.needs_reset(problem, "reread its tables and delete the keys that no longer exist")
 
     def _last_state(self) -> CaptureState:
         return FORMAT.last(self.job, self.client) or {}

@@ -100,7 +100,7 @@ class _Base:
         from strandline.queue._runner import JobRunner
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
-            sentence = f"process is running on {self!r} already: give that call more workers, or create another queue"
+            sentence = f"process is already running on {self!r}: give that call more workers, or create another queue"
             raise InvalidRequestError(sentence)
         self._runner = JobRunner(self._native, Rules(handler, *numbers), is_async=is_async)
         return self._runner

@@ -26,7 +26,7 @@ IS_TESTED = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
 # `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
 _GENERATORS = 0x20 | 0x200
 _YIELDS = frozenset({"YIELD_VALUE", "YIELD_FROM", "RESUME", "CLEANUP_THROW"})
-_ADVICE = 'create the queue with acknowledgement="explicit", and put the work into `with job:`'
+_ADVICE = 'create the queue with acknowledgement="explicit", and process each job inside `with job:`'
 # The groups for which this process has logged the advice.
 _advised: set[str] = set()
 
@@ -35,7 +35,11 @@ def advise(group_id: str) -> None:
     """Log how to be explicit, once for each group."""
     if group_id not in _advised:
         _advised.add(group_id)
-        LOG.warning("a loop of group %s accepts each job, done or not. To accept only done jobs, %s", group_id, _ADVICE)
+        LOG.warning(
+            "a loop in group %s accepts each job, even if it is unfinished. To accept only finished jobs, %s",
+            group_id,
+            _ADVICE,
+        )
 
 
 def warn(job: Job) -> None:

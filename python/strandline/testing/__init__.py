@@ -382,7 +382,7 @@ class KafkaTopic(str):
             try:
                 self.cluster.wait_healthy(timeout)
             except TimeoutError:
-                raise AssertionError(f"no broker ran within {timeout} s, so {self.name} cannot be read") from None
+                raise AssertionError(f"no broker started within {timeout} s, so {self.name} cannot be read") from None
         while wanted and self.name not in self.cluster.admin().list_topics(internal=True):
             if monotonic() >= until:
                 raise AssertionError(f"topic {self.name!r} was not created within {timeout} s")
@@ -399,8 +399,8 @@ class KafkaTopic(str):
             committed = {(message.partition, message.offset) for message in self._read("read_committed")}
             if others := [message for message in found if (message.partition, message.offset) not in committed]:
                 logging.getLogger("strandline").warning(
-                    "messages() returns %d record(s) of %s that a reader of committed records does not get, because a "
-                    "transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
+                    "messages() returns %d record(s) of %s that a read_committed consumer would not receive, because "
+                    "a transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
                     len(others),
                     self.name,
                 )

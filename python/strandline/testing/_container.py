@@ -267,7 +267,7 @@ class KafkaContainer:
     def cluster(self) -> Cluster:
         """The underlying `strandline.Cluster`, for creating clients, scanning topics and injecting faults."""
         if self._cluster is None:
-            raise ClosedError("the KafkaContainer does not run: call start(), or use it in a with block")
+            raise ClosedError("the KafkaContainer is not running: call start(), or use it in a with block")
         return self._cluster
 
     def get_bootstrap_server(self) -> str:

@@ -100,7 +100,7 @@ def of_tests() -> list[object]:
         "config  orders                     retention.ms  1000\n"
         "record  orders  0          1                     99.00",
         "order 0 is lost",
-        "no repeated run breaks exactly_once",
+        "no reproducible violation of exactly_once",
     ]
 
 

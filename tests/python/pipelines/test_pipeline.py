@@ -248,7 +248,7 @@ slow = client.pipeline("slow", stuck, inputs={{"events": "in"}}, output="out")
         finally:
             process.kill()
     assert output == "all are stopping\n"
-    assert "ending 2 s after the signal" in log
+    assert "exiting 2 s after the signal" in log
     assert process.returncode == 128 + signal.SIGTERM
 
 

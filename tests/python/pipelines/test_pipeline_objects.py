@@ -107,7 +107,7 @@ def test_pandas_gets_nested_nanoseconds_as_times() -> None:
     assert made.apply({"events": pa.table({"x": cells})}, frame="polars").item() == str(NANOS)
 
 
-@pytest.mark.filterwarnings("ignore:field .* is text", "ignore:column .* without one type")
+@pytest.mark.filterwarnings("ignore:field .* is text", "ignore:column .* objects of mixed types")
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize(
     "cells",
@@ -140,7 +140,7 @@ def test_the_objects_of_a_result_are_written_as_by_send_table(cluster: sl.Cluste
 def test_objects_of_a_result_that_become_text_are_reported() -> None:
     frame = pd.DataFrame({"x": [{"id": 2**63}]})
     made = sl.Pipeline(None, "p", lambda events: frame, inputs={"events": "in"}, output="out", value_format="avro")
-    with pytest.warns(UserWarning, match="'x' has objects without one type"):
+    with pytest.warns(UserWarning, match="'x' contains objects of mixed types"):
         made.apply({"events": pa.table({"n": [1]})})
 
 

@@ -169,7 +169,7 @@ def test_a_frame_is_written_as_by_send_table(cluster: sl.Cluster, cells: Any) ->
 
 def test_results_that_would_be_written_wrongly_are_refused(cluster: sl.Cluster) -> None:
     send(cluster, [1, 1001])
-    with pytest.raises(ValueError, match="pandas probably made floats of integers"):
+    with pytest.raises(ValueError, match="pandas probably converted integers to floats"):
         run(cluster, lambda events: pd.DataFrame({"k": [100, None]}), key="k")
     with pytest.raises(sl.PipelineError, match="has no column 'k'"):
         pipeline(cluster, key="k").preview()

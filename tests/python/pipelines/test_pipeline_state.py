@@ -148,13 +148,13 @@ def test_mistakes_with_a_state_are_named() -> None:
         {"totals": sl.state(key="user", schema=TOTAL)},
     )
     for query, sentence in [
-        ("SELECT user FROM a", "lacks the column 'n'"),
-        ("SELECT user, n / 2 AS n FROM a", "column 'n' of the result for totals does not fit int64"),
+        ("SELECT user FROM a", "is missing the state column 'n'"),
+        ("SELECT user, n / 2 AS n FROM a", "column 'n' of the result for totals cannot be converted to int64"),
         ("SELECT user, sum(n) AS n FROM a GROUP BY user", "must take the state into account"),
     ]:
         with pytest.raises(sl.PipelineError, match=sentence):
             applied({"totals": query}, frame, states=states)
-    with pytest.warns(UserWarning, match="that its query did not get"):
+    with pytest.warns(UserWarning, match="that its query did not receive"):
         applied({"totals": "SELECT lower(user) AS user, 1 AS n FROM a"}, frame, states=states)
     with pytest.raises(sl.PipelineError, match="has a column 'gone'"):
         applied({"totals": ADD}, frame, states=states, tombstones="gone")

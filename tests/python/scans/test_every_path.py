@@ -117,7 +117,7 @@ def test_an_index_that_a_table_has_only_as_a_range_warns(topic: sl.Topic, produc
     producer.send_table(topic, table.to_pandas())
     producer.send_table(topic, table, value=["v"])
     for holder in (table, table.to_reader(), *table.to_batches()):
-        with pytest.warns(UserWarning, match="the index 'id' of pandas is not sent"):
+        with pytest.warns(UserWarning, match="the pandas index 'id' is not sent"):
             producer.send_table(topic, holder)
 
 

@@ -182,7 +182,7 @@ def test_a_column_of_arrow_arrives_as_what_it_means(send: Send, name: str) -> No
 
 @pytest.mark.parametrize("value", ["'12:00:00+02'::timetz", "['101'::bit]", "{'n': '123'::bignum}"])
 def test_a_type_that_duckdb_exports_wrongly_is_named(send: Send, value: str) -> None:
-    with pytest.warns(UserWarning, match="column 'x' (is|contains) .*, which DuckDB exports wrongly"):
+    with pytest.warns(UserWarning, match="column 'x' (is|contains) .*, which DuckDB exports incorrectly"):
         assert len(send(duckdb.sql(f"select {value} as x"))) == 1
 
 
@@ -207,7 +207,7 @@ def test_intervals_and_maps_of_duckdb_are_sent(send: Send) -> None:
         (pd.DataFrame({"z": [1j]}), {}, "column 'z' has complex numbers"),
         (pd.DataFrame([[1, 2]], columns=["a", "a"]), {}, "two columns are named 'a': rename one of them"),
         (pa.table([[1], [2]], ["a", "a"]), {}, 'two columns are named "a": rename one of them'),
-        (pd.DataFrame({"a": [object()]}), {}, "column 'a': .* is object, which JSON lacks"),
+        (pd.DataFrame({"a": [object()]}), {}, "column 'a': .* is object, which JSON does not support"),
         (CITIES.set_index(pd.Index([1, 2, 3], name="city")), {}, "a column and the index are both named 'city'"),
         (pd.DataFrame({"k": [1, "a"], "v": [1, 2]}), {"key": "k"}, "column 'k' has values of type int, str"),
         (pl.DataFrame({"k": pl.Series([1], dtype=pl.Int128), "v": [1]}), {"key": "k"}, "column 'k' is Int128"),
@@ -228,7 +228,7 @@ def test_a_column_that_cannot_be_sent_is_named(
 
 
 def test_a_frame_that_was_not_collected_says_so(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    with cluster.producer() as producer, pytest.raises(TypeError, match=r"send the result of its method collect\(\)"):
+    with cluster.producer() as producer, pytest.raises(TypeError, match=r"call collect\(\) and send the result"):
         producer.send_table(topic.name, pl.LazyFrame({"a": [1]}))
 
 

@@ -63,7 +63,7 @@ def test_a_float_key_that_came_from_a_null_is_refused(cluster: sl.Cluster, topic
     with cluster.producer() as producer:
         with pytest.raises(ValueError, match=r"astype\(\{'id': 'Int64'\}\)"):
             producer.send_table(topic.name, frame, key="id")
-        with pytest.raises(ValueError, match="no exact text"), pytest.warns(UserWarning, match="floats of integers"):
+        with pytest.raises(ValueError, match="no exact text"), pytest.warns(UserWarning, match="integers to floats"):
             producer.send_table(topic.name, frame.dropna(), key="id", key_format="text")
         producer.send_table(topic.name, frame.astype({"id": "Int64"}), key="id", key_format="text")
     assert topic.to_pyarrow()["key"].to_pylist() == [b"7", None]
@@ -72,7 +72,7 @@ def test_a_float_key_that_came_from_a_null_is_refused(cluster: sl.Cluster, topic
 def test_float_keys_from_a_null_are_refused_in_each_form(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [1, None], "v": [1, 2]})
     for data in (frame.set_index("id"), frame.to_dict("records"), frame.astype({"id": "category"})):
-        with pytest.raises(ValueError, match="made floats of integers"):
+        with pytest.raises(ValueError, match="converted integers to floats"):
             producer.send_table(topic.name, data, key="id")
 
 
@@ -88,14 +88,14 @@ def test_whole_floats_as_keys_warn(topic: sl.Topic, producer: sl.Producer) -> No
 def test_whole_floats_as_keys_of_objects_warn(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [7, None], "n": [1, 2]}).replace({np.nan: None})
     for data in (frame, frame.to_dict("records")):
-        with pytest.warns(UserWarning, match="floats of integers"):
+        with pytest.warns(UserWarning, match="integers to floats"):
             producer.send_table(topic.name, data, key="id")
 
 
 def test_a_float_key_that_has_passed_through_another_library_warns(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [7, None], "n": [1, 2]})
     for converted in (pa.Table.from_pandas(frame), pl.from_pandas(frame)):
-        with pytest.warns(UserWarning, match="floats of integers"):
+        with pytest.warns(UserWarning, match="integers to floats"):
             producer.send_table(topic.name, converted, key="id")
 
 

@@ -126,7 +126,7 @@ def test_each_way_to_send_a_key_keeps_its_bytes(
 def test_a_key_that_other_rows_change_warns(topic: sl.Topic, producer: sl.Producer, cells: tuple[object, ...]) -> None:
     frame = pd.DataFrame({"k": cells, "v": 1})
     producer.send_table(topic, frame.iloc[[0, 0]], key=["k"])
-    with pytest.warns(UserWarning, match="its partition depends on them"):
+    with pytest.warns(UserWarning, match="its partition depends on the other rows"):
         producer.send_table(topic, frame, key=["k"])
     assert values(topic, "key")[0] != values(topic, "key")[2]
 
@@ -143,7 +143,7 @@ def test_times_of_numpy_in_any_units_are_keys_as_text(topic: sl.Topic, producer:
 def test_a_hash_of_64_bits_is_a_key_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send_table(topic, [{"k": key, "v": 1} for key in (1, 2**64 - 1, None)], key="k", key_format="text")
     assert values(topic, "key") == [b"1", b"%d" % (2**64 - 1), None]
-    with pytest.raises(ValueError, match="no type of 64 bits holds"):
+    with pytest.raises(ValueError, match="do not fit in 64 bits"):
         producer.send_table(topic, [{"k": 2**64, "v": 1}], key="k")
 
 

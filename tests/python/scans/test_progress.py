@@ -81,5 +81,7 @@ def test_a_bar_moves_to_its_end(numbers: sl.Topic, bar: io.StringIO) -> None:
 
 def test_a_bar_needs_tqdm(numbers: sl.Topic, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "tqdm.auto", None)
-    with pytest.raises(ImportError, match=r"progress=True \(a function does without\) needs tqdm: pip install tqdm"):
+    with pytest.raises(
+        ImportError, match=r"progress=True \(but not a progress callback\) needs tqdm: pip install tqdm"
+    ):
         numbers.scan().to_pyarrow(progress=True)

@@ -305,7 +305,7 @@ def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
 def test_a_name_is_not_cut_at_a_zero(
     producer: sl.Producer, topic: sl.Topic, make: Callable[[Any], Any], row: dict[str, Any]
 ) -> None:
-    with pytest.raises(ValueError, match=r"the name 'a\\x00b' has U\+0000"):
+    with pytest.raises(ValueError, match=r"the name 'a\\x00b' contains U\+0000"):
         producer.send_table(topic.name, make([row]))
     assert topic.record_count == 0
     if make is not pl.DataFrame:
@@ -313,7 +313,7 @@ def test_a_name_is_not_cut_at_a_zero(
 
 
 def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topic: sl.Topic) -> None:
-    with pytest.raises(ValueError, match=r"the name 'a\\x00b' has U\+0000"):
+    with pytest.raises(ValueError, match=r"the name 'a\\x00b' contains U\+0000"):
         producer.send_table(topic.name, [{"a\0b": 1}])
     assert topic.record_count == 0
     nested = {"a": [{"a\0b": 1}]}

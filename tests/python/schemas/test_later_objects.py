@@ -101,7 +101,7 @@ def test_sparse_names_keep_their_rows_beside_gaps(topic: Subject, form: str) -> 
 @both_formats
 def test_half_a_character_within_dicts_is_kept_as_json(topic: Subject, form: str) -> None:
     cells = [{"note": "cut \ud83d"}, {"note": "whole"}]
-    with pytest.warns(UserWarning, match="column 'x' is sent as JSON, because UTF-8 lacks"):
+    with pytest.warns(UserWarning, match="column 'x' is sent as JSON, because UTF-8 cannot encode"):
         assert [*map(json.loads, send(topic, form, cells))] == cells
 
 

@@ -40,7 +40,7 @@ def test_a_schedule_repeats_one_story() -> None:
         '(schedule "hold:OffsetCommit:orders[0]@1"; failed in 2 of 2 repeats)',
         "  1. poll returns orders[0] offset 0",
         "  2. the program writes 1 record to invoices[0] at offset 0",
-        "  3. the broker does not get the request that commits offset 1",
+        "  3. the broker does not receive the request that commits offset 1",
         "  4. the program is killed, and starts again at offset 0",
     ]
     with pytest.raises(AssertionError, match="is done more than once"):
@@ -53,7 +53,7 @@ def test_a_correct_program_passes_and_the_report_says_what_was_not_tried() -> No
     assert len({result.schedule.partition(":")[0] for result in report.results}) == 8
     assert {result.verdict for result in report.results} <= {"clean", "doubled"}
     assert re.search(r"not tried: \d+ of \d+ single faults, because max_runs is 8\nnot tried: pairs", str(report))
-    assert report.not_tried[-1].startswith("what no exploration tries")
+    assert report.not_tried[-1].startswith("scenarios outside the explorer's scope")
 
 
 def gives_up(run: Run) -> None:
@@ -155,11 +155,11 @@ def test_a_program_that_commits_nothing_needs_done() -> None:
     [
         (lambda: 1 / 0, {}, "(?s)exit code 1.*ZeroDivisionError"),
         (["strandline-has-no-such-command"], {}, "(?s)exit code 1.*No such file"),
-        (["sleep", "600"], {"timeout": 1}, "it has sent no request to this run's cluster"),
+        (["sleep", "600"], {"timeout": 1}, "it sent no request to this run's cluster"),
         (["true"], {}, "outcome of a run without faults is empty"),
         (["true"], {"outcome": lambda run: [run.folder]}, "two runs without faults have different outcomes"),
-        (["true"], {"outcome": lambda run: [1]}, "has no point"),
-        (["true"], {"outcome": lambda run: [1], "schedule": "hold:Produce#1"}, "does not reach the points"),
+        (["true"], {"outcome": lambda run: [1]}, "has no crash point"),
+        (["true"], {"outcome": lambda run: [1], "schedule": "hold:Produce#1"}, "does not reach the crash points"),
     ],
 )
 def test_a_program_that_cannot_be_judged_is_refused(program: object, options: dict, problem: str) -> None:

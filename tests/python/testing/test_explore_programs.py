@@ -259,7 +259,7 @@ def breaks_the_tracer(run: Run) -> None:
 
 
 def test_an_error_of_the_explorer_is_no_finding() -> None:
-    with pytest.raises(ExplorationError, match=r"(?s)the explorer has failed.*TypeError"):
+    with pytest.raises(ExplorationError, match=r"(?s)internal error in the explorer.*TypeError"):
         explore(breaks_the_tracer, schedule="hold:OffsetCommit:orders[0]@1", **OPTIONS)
 
 

@@ -37,7 +37,7 @@ def test_a_schedule_is_read_from_its_name() -> None:
     "text", ["", "crash:a.py:1#1", "kill:Produce#1", "hold:a.py:1#1", "hold:Fetch#1", "kill:a:1#0", "refuse:EndTxn#1"]
 )
 def test_a_wrong_schedule_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="the schedule has"):
+    with pytest.raises(ValueError, match="the schedule contains"):
         parse(text)
 
 
@@ -77,7 +77,7 @@ def test_outcomes_are_multisets_of_any_plain_values() -> None:
 
     work = [{"a": [1], "b": 2}, Bill([1]), "x", "x"]
     assert judge.without(work, ["x", Bill([1]), {"b": 2, "a": [1]}]) == ["x"]
-    with pytest.raises(TypeError, match="has a bytearray"):
+    with pytest.raises(TypeError, match="contains a bytearray"):
         judge.without([bytearray()], [])
 
 

@@ -488,5 +488,5 @@ def test_waiting_for_messages_ends_if_no_broker_runs(fault: str) -> None:
     with sl.Cluster() as cluster:
         cluster.create_topic("t")
         getattr(cluster.brokers[0], fault)()
-        with pytest.raises(AssertionError, match="no broker ran"):
+        with pytest.raises(AssertionError, match="no broker started"):
             KafkaTopic("t", cluster).messages(1, timeout=0.1)

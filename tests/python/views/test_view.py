@@ -115,7 +115,7 @@ def test_wrong_arguments_are_refused_at_once(cluster: sl.Cluster) -> None:
         cluster.view("v", TOTALS, key="total", by="customer")
     with pytest.raises(TypeError, match="keys is 'customer': a keyword must be a table, or one of key"):
         cluster.view("v", TOTALS, keys="customer")
-    with pytest.raises(ValueError, match="it must be a name that a topic could have"):
+    with pytest.raises(ValueError, match="it must be a valid topic name"):
         cluster.view("a b", TOTALS)
 
 
