@@ -26,6 +26,13 @@ def _cheap_collections() -> None:
 
 
 @pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Collects the clients that earlier tests abandoned, which would otherwise log during this test."""
+    gc.collect()
+    return caplog
+
+
+@pytest.fixture
 def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
     """Runs nested sessions without unrelated plugins, which account for almost half of their startup time."""
     monkeypatch.setenv("PYTEST_ADDOPTS", "-p no:hypothesispytest -p no:anyio")

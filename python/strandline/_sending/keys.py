@@ -66,8 +66,7 @@ def check_key(series: pandas.Series, name: str) -> None:
     found = f"key: column {name!r} is {series.dtype} with whole numbers"
     advice = (
         f"so pandas probably converted integers to floats: use frame.astype({{{name!r}: 'Int64'}}) for integer "
-            "keys, or "
-        "'Float64' for float keys"
+        "keys, or 'Float64' for float keys"
     )
     if len(present) < len(series):
         raise ValueError(f"{found} and a null, {advice}")

@@ -169,14 +169,15 @@ def test_a_topic_shows_its_size_and_replicas(cluster: sl.Cluster, new_topic: Cal
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="needs Linux's I/O counters")
 def test_deleting_many_topics_rewrites_the_checkpoints_once(tmp_path: Path) -> None:
     def bytes_written() -> int:
-        return int(Path("/proc/self/io").read_text().split()[3])
+        return int(Path(f"/proc/{cluster.brokers[0].pid}/io").read_text().split()[3])
 
     names = [f"{number:0200}" for number in range(60)]
     with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
         cluster.admin().create_topics(dict.fromkeys(names, 1))
         for name in names:
             producer.send(name, "hello")
-    with sl.Cluster(tmp_path) as cluster:
+    # The counters of this process would include the writes of other tests' brokers.
+    with sl.Cluster(tmp_path, isolation="process") as cluster:
         before = bytes_written()
         with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="missing"):
             cluster.admin().delete_topics(["missing", *names[1:]])

@@ -179,14 +179,14 @@ def test_unchecked_failed_deliveries_are_reported(cluster: sl.Cluster, small: sl
         for _ in range(3):
             producer.send(small.name, b"x" * 1000)
         producer.flush()
-        assert re.search("3 records were not written; the first: .*MESSAGE_TOO_LARGE", log.wait_for("not written"))
+        assert re.search("3 records were not written; the first: .*MESSAGE_TOO_LARGE", log.wait_for(small.name))
         delivery = producer.send(small.name, b"x" * 1000)
         with pytest.raises(sl.errors.MessageTooLargeError):
             delivery.result()
-    assert len(log.lines) == 1, "an error that somebody has seen is not logged"
+    assert sum(small.name in line for line in log.lines) == 1, "an error that somebody has seen is not logged"
     with cluster.producer() as producer:
         producer.send(small.name, b"x" * 1000)
-    assert len(log.lines) == 2, "leaving the block reports as flush does"
+    assert sum(small.name in line for line in log.lines) == 2, "leaving the block reports as flush does"
 
 
 def test_a_running_producer_logs_the_failures_that_were_not_observed(
@@ -198,9 +198,9 @@ def test_a_running_producer_logs_the_failures_that_were_not_observed(
         with pytest.raises(sl.errors.InvalidRecordError):
             deliveries[0].result()
         repr(deliveries[1])
-        assert re.search(f"{topic.name}.*4 records were not written.*without key", log.wait_for("not written"))
-    until("the line is captured", lambda: caplog.records)
-    assert [record.levelname for record in caplog.records] == ["ERROR"]
+        assert re.search(f"{topic.name}.*4 records were not written.*without key", log.wait_for(topic.name))
+    until("the line is captured", lambda: topic.name in caplog.text)
+    assert [record.levelname for record in caplog.records if topic.name in record.getMessage()] == ["ERROR"]
 
 
 def test_a_failure_is_logged_after_a_cancelled_await(cluster: sl.Cluster, small: sl.Topic, log: Log) -> None:

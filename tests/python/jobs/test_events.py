@@ -166,6 +166,8 @@ def test_second_process(site: Site) -> None:
     else:
         with pytest.raises(sl.JobError, match="was started or reset elsewhere"):
             first.wait(60)
+        # The first run may have fenced the second one, which publishes its recovery in the background.
+        until("the second run is healthy", lambda: site.listed()["state"] == "running")
     site.check_status("running")
     second.terminate()
     assert second.wait(60) == 0

@@ -95,4 +95,5 @@ def test_a_restart_does_not_undo_an_operators_action(
             cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
         supervisor.check()
         assert supervisor.is_done
-        assert event in caplog.messages[-1]
+        messages = [message for message in caplog.messages if "pipeline 'copy'" in message]
+        assert event in messages[-1]

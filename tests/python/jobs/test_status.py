@@ -196,6 +196,7 @@ def test_heartbeats_cause_no_refresh_downstream(cluster: sl.Cluster, monkeypatch
     monkeypatch.setattr("strandline._jobs.publisher.HEARTBEAT", 0.01)
     noisy = cluster.view("noisy", "SELECT total, random() AS noise FROM views.total")
     with cluster.view("total", TOTAL).start(), noisy.start() as run:
+        until("the first result is written", lambda: run.status().written)
         states = cluster.topic("total-state")
         goal = states.latest_offsets()[0] + 40
         until("there are many heartbeats", lambda: states.latest_offsets()[0] > goal)

@@ -25,7 +25,8 @@ def test_first_exceptions_are_rate_limited_warnings_with_a_traceback(
 ) -> None:
     fill(cluster, topic, messages)
     work(cluster, topic, kind, fail, messages, retries=retries, backoff=0, dead_letter=f"{topic.name}.failed")
-    assert [record.levelname for record in caplog.records if record.exc_info] == ["WARNING"] * warnings
+    records = [record for record in caplog.records if record.name == "strandline"]
+    assert [record.levelname for record in records if record.exc_info] == ["WARNING"] * warnings
     assert f"{topic.name}-0 at offset 0 (attempt 1 of {retries + 1})" in caplog.text
     assert "raise LookupError" in caplog.text
 
