@@ -19,6 +19,8 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use twox_hash::XxHash32;
+use zstd::zstd_safe::DCtx;
+use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 
 use super::snappy;
 
@@ -247,7 +249,7 @@ fn smaller_lz4_blocks(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
 
 thread_local! {
     static ZSTD_COMPRESSOR: RefCell<Option<(i32, zstd::bulk::Compressor<'static>)>> = const { RefCell::new(None) };
-    static ZSTD_DECOMPRESSOR: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
+    static ZSTD_DECOMPRESSOR: RefCell<Option<DCtx<'static>>> = const { RefCell::new(None) };
 }
 
 fn compress_zstd(level: i32, input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
@@ -277,7 +279,7 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
     ZSTD_DECOMPRESSOR.with_borrow_mut(|kept| {
         let decompressor = match kept {
             Some(decompressor) => decompressor,
-            None => kept.insert(zstd::bulk::Decompressor::new().map_err(malformed)?),
+            None => kept.insert(DCtx::try_create().ok_or_else(|| malformed("could not allocate a zstd context"))?),
         };
         let claimed = claimed_by_zstd(input)?;
         if claimed.is_some_and(|claimed| claimed > limit as u64) {
@@ -290,21 +292,23 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
         let most = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
         let mut capacity = input.len().saturating_mul(8).max(LEAST).min(most);
         loop {
-            match decompressor.decompress_to_buffer(input, &mut spare(out, capacity)) {
+            match decompressor.decompress(&mut spare(out, capacity), input) {
                 Ok(written) if written > limit => return Err(CompressionError::TooLarge { limit }),
                 Ok(_) => return Ok(()),
-                Err(error) if is_too_small(&error) && capacity < most => {
+                Err(ZSTD_BUFFER_TOO_SMALL) if capacity < most => {
                     capacity = capacity.saturating_mul(8).max(LEAST).min(most);
                 }
-                Err(error) if is_too_small(&error) && most == limit => {
+                Err(ZSTD_BUFFER_TOO_SMALL) if most == limit => {
                     return Err(CompressionError::TooLarge { limit });
                 }
-                Err(error) => return Err(malformed(error)),
+                Err(code) => return Err(malformed(zstd::zstd_safe::get_error_name(code))),
             }
         }
     })
 }
 
+/// The result of decompressing into a buffer that is too small. zstd returns error codes negated.
+const ZSTD_BUFFER_TOO_SMALL: usize = (ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize).wrapping_neg();
 /// The minimum size of a block in a zstd frame: its header, and the byte that it repeats.
 const LEAST_ZSTD_BLOCK: usize = 4;
 /// The maximum decompressed size of a block in a zstd frame (RFC 8878, Block_Maximum_Size).
@@ -316,21 +320,12 @@ fn claimed_by_zstd(mut input: &[u8]) -> Result<Option<u64>, CompressionError> {
     while !input.is_empty() {
         let claimed =
             zstd::zstd_safe::get_frame_content_size(input).map_err(|_| malformed("it is not a zstd frame"))?;
-        let size = zstd::zstd_safe::find_frame_compressed_size(input).map_err(|_| {
-            malformed(
-                "a zstd frame is \
-             incomplete",
-            )
-        })?;
+        let size =
+            zstd::zstd_safe::find_frame_compressed_size(input).map_err(|_| malformed("a zstd frame is incomplete"))?;
         total = total.zip(claimed).map(|(total, claimed)| total.saturating_add(claimed));
         input = input.get(size.max(1)..).unwrap_or_default();
     }
     Ok(total)
-}
-
-/// zstd identifies this error only by its text.
-fn is_too_small(error: &std::io::Error) -> bool {
-    error.to_string().contains("buffer is too small")
 }
 
 #[cfg(test)]
