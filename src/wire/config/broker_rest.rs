@@ -89,9 +89,13 @@ not_yet! {
     "producer.purgatory.purge.interval.requests" Int (1_000);
     /// Additional Java security providers.
     "security.providers" Text (null);
+    /// How long the share coordinator batches writes.
     "share.coordinator.append.linger.ms" IntMs (-1) AtLeast(-1);
+    /// Maximum size of the share coordinator's reusable write buffer.
     "share.coordinator.cached.buffer.max.bytes" Bytes (1_048_588) AtLeast(524_288);
+    /// Compression codec ID for the share state topic.
     "share.coordinator.state.topic.compression.codec" Int (0);
+    /// Purge interval for the ShareFetch purgatory.
     "share.fetch.purgatory.purge.interval.requests" Int (1_000);
     /// Maximum connection timeout after repeated failures.
     "socket.connection.setup.timeout.max.ms" Ms (30_000);

@@ -269,7 +269,10 @@ impl Range {
 
     /// Returns the description of valid values, to follow "it must be".
     pub fn text(&self, unit: Unit) -> String {
-        let words = |words: &[&str]| words.join(", ");
+        let words = |words: &[&str]| {
+            let shown: Vec<_> = words.iter().map(|&word| if word.is_empty() { "\"\"" } else { word }).collect();
+            shown.join(", ")
+        };
         let unit = match unit {
             Unit::Count => "",
             Unit::Bytes => " bytes",
