@@ -96,6 +96,12 @@ class ClosedError(KafkaError):
     """The producer, consumer, client or cluster is already closed."""
 
 
+class ClusterFailedError(ClosedError, _BY_CODE[56]):  # type: ignore[misc]
+    """The producer was closed because its embedded cluster failed, for example after a bucket takeover."""
+
+    retriable = False
+
+
 class ForkedError(KafkaError):
     """An object created before `os.fork()` was used in the child process. Create a new one in the child."""
 

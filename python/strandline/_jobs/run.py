@@ -14,7 +14,7 @@ from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs.display import html_table
 from strandline._jobs.status import StatusT
-from strandline.errors import ClosedError, KafkaError
+from strandline.errors import ClosedError, ClusterFailedError, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -103,7 +103,8 @@ class Run(Generic[StatusT]):
         try:
             self._runner.run()
         except BaseException as error:  # status, wait and stop raise it
-            if isinstance(error, ClosedError) and not self._runner.has_query_failed:
+            was_closed = isinstance(error, ClosedError) and not isinstance(error, ClusterFailedError)
+            if was_closed and not self._runner.has_query_failed:
                 LOG.info("%s has stopped because its cluster was closed", self._runner.title)
             else:
                 self._error = error

@@ -48,7 +48,7 @@ pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
 
 /// Creates an exception of a class of `strandline.errors` that has no code of its own.
 fn named(class: &names::Name, sentence: String) -> PyErr {
-    if std::ptr::eq(class, &names::errors::ClosedError) {
+    if std::ptr::eq(class, &names::errors::ClosedError) || std::ptr::eq(class, &names::errors::ClusterFailedError) {
         crate::sleep_if_ending();
     }
     Python::attach(|py| {
@@ -87,7 +87,7 @@ fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
         ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
         ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
         ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
-        ClientError::ClusterFailed(_) => cluster_failed(sentence),
+        ClientError::ClusterFailed(_) => named(&names::errors::ClusterFailedError, sentence),
     }
 }
 

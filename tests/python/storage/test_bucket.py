@@ -97,6 +97,7 @@ def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "p
     with sl.Cluster(url) as second:
         with pytest.raises(KafkaStorageError, match=TAKEN_OVER) as raised:
             late.send("orders", b"too late").result()
+        assert isinstance(raised.value, sl.errors.ClosedError)
         assert not raised.value.retriable
         until("the first has ended", lambda: first.brokers[0].state == "died")
         with pytest.raises(KafkaStorageError, match=TAKEN_OVER) as raised:
