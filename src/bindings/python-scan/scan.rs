@@ -301,6 +301,10 @@ pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult
             Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
             // A leader may still wait for the object store. Requests are repeated until it has read it.
             Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
+            // Keep the exception type, which programs may catch, but report the real cause.
+            Err(code) if source.is_cluster_closed() => {
+                return Err(errors::coded(code, format!("topic {topic}: the cluster is closed")));
+            }
             Err(code) => return Err(errors::coded(code, format!("topic {topic}: {}", code.message()))),
         }
     }

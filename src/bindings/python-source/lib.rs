@@ -190,9 +190,14 @@ impl Source {
         Ok(self.store.as_ref())
     }
 
+    /// Returns whether this is an embedded cluster that has been closed.
+    pub fn is_cluster_closed(&self) -> bool {
+        self.brokers.as_ref().is_some_and(|brokers| brokers.is_closed())
+    }
+
     /// Returns the clock, network and runtime that its clients use.
     pub fn connector(&self) -> PyResult<Connector> {
-        if self.brokers.as_ref().is_some_and(|brokers| brokers.is_closed()) {
+        if self.is_cluster_closed() {
             return Err(errors::closed("cluster"));
         }
         connector(&self.clock, &self.tokens)

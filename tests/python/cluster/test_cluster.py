@@ -104,6 +104,13 @@ def test_a_closed_cluster_raises_closed_error() -> None:
         producer.send("t", b"v")
 
 
+def test_scanning_a_topic_of_a_closed_cluster_reports_the_cause() -> None:
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("t")
+    with pytest.raises(sl.errors.LeaderNotAvailableError, match="topic t: the cluster is closed"):
+        topic.scan()
+
+
 def test_closing_ends_a_consumer_that_waits() -> None:
     cluster = sl.Cluster()
     consumer = cluster.consumer("t")
