@@ -89,7 +89,7 @@ fn an_unreachable_advertised_address_is_found() {
     let report = patient.examined(None, None);
     assert_eq!(codes(&report), [Code::AdvertisedUnreachable], "{report}");
     let text = &report.findings[0].text;
-    assert!(text.contains(&format!("advertises {nowhere}")) && text.contains("nothing listens"), "{text}");
+    assert!(text.contains(&format!("advertises {nowhere}")) && text.contains("nothing is listening"), "{text}");
     assert!(text.contains(&format!("such as {}", patient.address())), "{text}");
     let done = Command::new(env!("CARGO_BIN_EXE_strandline")).args(["doctor", &patient.address()]).output().unwrap();
     let (stdout, stderr) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap());

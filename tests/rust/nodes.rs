@@ -240,7 +240,7 @@ fn an_unformatted_node_does_not_start_in_a_cluster() {
     let others = [("controller.quorum.bootstrap.servers", "127.0.0.1:1,127.0.0.1:2")];
     let mut node = Node::new(&folder, 1, "broker,controller", &others);
     let (code, text) = output_of(&node.command("serve").output().unwrap());
-    assert!(code == Some(1) && text.contains("is not formatted, which a cluster with other nodes requires"), "{text}");
+    assert!(code == Some(1) && text.contains("is not formatted, which a multi-node cluster requires"), "{text}");
     // A node whose only bootstrap server is itself has no other nodes, and starts alone.
     node.set("controller.quorum.bootstrap.servers", &node.controller());
     node.start();

@@ -56,8 +56,8 @@ names! {
         watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
-    errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, ForkedError, JobError, KafkaError,
-        NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
+    errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, ForkedError, JobError,
+        KafkaError, NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;

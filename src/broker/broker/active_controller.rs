@@ -174,7 +174,9 @@ impl ActiveController {
         };
         match self.metadata.change(decide, false).await {
             Ok(0) => {}
-            Ok(partitions) => tracing::warn!(partitions, "no replica was stopped cleanly: elected the longest logs"),
+            Ok(partitions) => {
+                tracing::warn!(partitions, "no replica shut down cleanly: elected the replicas with the longest logs")
+            }
             Err(refusal) => tracing::debug!(%refusal, "could not elect the longest logs"),
         }
     }

@@ -183,8 +183,9 @@ impl Lifecycle {
                     ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
                         if !std::mem::replace(&mut is_logged, true) {
                             tracing::warn!(
-                                "a broker with this node.id still has a session: waiting for its end. After a kill that \
-                                 takes up to broker.session.timeout.ms; if that broker runs, give this one another node.id"
+                                "a broker with this node.id still has a session: waiting for it to expire. After a \
+                                 crash, this takes up to broker.session.timeout.ms; if that broker is still running, \
+                                 use a different node.id"
                             );
                         }
                     }
@@ -250,13 +251,16 @@ impl Lifecycle {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => Ok(response),
                 ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED if !want_shut_down => {
-                    tracing::warn!(code = %response.error_code, "the controller does not know this registration: registering again");
+                    tracing::warn!(
+                        code = %response.error_code,
+                        "the controller does not recognize this registration: registering again"
+                    );
                     self.register().await?;
                     Ok(response)
                 }
-                code => Err(Refusal::new(code, format!("a heartbeat was refused: {code}"))),
+                code => Err(Refusal::new(code, format!("a heartbeat was rejected: {code}"))),
             },
-            Err(code) => Err(Refusal::new(code, "no controller answered a heartbeat")),
+            Err(code) => Err(Refusal::new(code, "no controller responded to a heartbeat")),
         }
     }
 
@@ -289,7 +293,7 @@ impl Lifecycle {
             || self.probe.began().is_some_and(is_late);
         if !self.node.disk_hangs.swap(hangs, Ordering::Relaxed) && hangs {
             let seconds = HANGING.as_secs();
-            tracing::error!("a write to the disk has not ended after {seconds} s: this broker is fenced until it does");
+            tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
         hangs
     }
@@ -351,7 +355,9 @@ impl Lifecycle {
                 let answer = tokio::select! {
                     answer = self.heartbeat() => answer,
                     () = self.node.socket_clock.sleep(ELECTION) => {
-                        tracing::warn!("no controller answered within {ELECTION:?}: stopping without handing over");
+                        tracing::warn!(
+                            "no controller responded within {ELECTION:?}: stopping without handing over leadership"
+                        );
                         return;
                     }
                 };
@@ -359,7 +365,10 @@ impl Lifecycle {
                     Ok(response) if response.should_shut_down => return,
                     Ok(_) => {}
                     Err(refusal) => {
-                        tracing::warn!(%refusal, "the controller refused the shutdown: stopping without handing over");
+                        tracing::warn!(
+                            %refusal,
+                            "the controller rejected the shutdown: stopping without handing over leadership"
+                        );
                         return;
                     }
                 }
@@ -369,7 +378,7 @@ impl Lifecycle {
         tokio::select! {
             () = leaving => {}
             () = self.node.socket_clock.sleep(LEAVING) => {
-                tracing::warn!("no broker took over within {LEAVING:?}: stopping without handing over");
+                tracing::warn!("no broker took over within {LEAVING:?}: stopping without handing over leadership");
             }
         }
     }

@@ -16,7 +16,7 @@ pub(super) fn open(properties: &Values, values: &Values) -> Result<Option<Store>
     open_with(values).or_else(|error| {
         // Only a running broker can take a request that corrects a dynamic config.
         let store = open_with(properties)?;
-        tracing::error!(error, "the dynamic options of the object store are wrong: using those in the properties");
+        tracing::error!(error, "the dynamic object store options are invalid: using the static configuration");
         Ok(store)
     })
 }
@@ -32,7 +32,7 @@ pub(super) fn check(values: &Values) -> Result<(), String> {
 /// Applies changed options to the store.
 pub(super) fn configure(store: &Store, values: &Values) {
     if let Err(error) = options(values).and_then(|options| store.set_options(&options)) {
-        tracing::error!(error = sentence(&error), "the object store keeps its earlier options");
+        tracing::error!(error = sentence(&error), "keeping the previous object store options");
     }
 }
 

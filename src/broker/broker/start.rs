@@ -115,9 +115,7 @@ pub enum OpenError {
     #[error(transparent)]
     Controller(#[from] ControllerError),
     /// A stop took too long.
-    #[error(
-        "the stop gave up waiting for {0} after {CLOSING:?}, so it is not clean: check the disk or the object store"
-    )]
+    #[error("unclean shutdown: gave up waiting for {0} after {CLOSING:?}; check the disk or the object store")]
     StopTimedOut(&'static str),
 }
 
@@ -446,10 +444,10 @@ impl Broker {
                 biased;
                 done = &mut step => return Ok(done),
                 () = clock.sleep_until(deadline) => {
-                    tracing::error!(node, "stopping takes too long: giving up waiting for {what}");
+                    tracing::error!(node, "shutdown timed out: giving up waiting for {what}");
                     return Err(OpenError::StopTimedOut(what));
                 }
-                () = clock.sleep(LONG) => tracing::warn!(node, "stopping takes long: still waiting for {what}"),
+                () = clock.sleep(LONG) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
             }
         }
     }
@@ -493,7 +491,7 @@ impl Opening {
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
             // Otherwise each node would create a cluster id of its own.
             let sentence = format!(
-                "{} is not formatted, which a cluster with other nodes requires: run strandline format --cluster-id ID",
+                "{} is not formatted, which a multi-node cluster requires: run strandline format --cluster-id ID",
                 root.display()
             );
             return Err(OpenError::Unsupported(sentence));
@@ -515,7 +513,7 @@ impl Opening {
             meta.write(fs, &root)?;
             tracing::error!(
                 dir = %root.display(), %old, new = %meta.directory_id,
-                "the metadata log is missing: this node gets a new directory id, and joins as after a lost data dir"
+                "the metadata log is missing: this node gets a new directory id, and rejoins as an empty node"
             );
         }
         Ok((dir, meta))
@@ -526,7 +524,7 @@ impl Opening {
 pub(super) fn only_data_dir(dirs: &[String]) -> Result<&str, String> {
     match dirs {
         [dir] => Ok(dir),
-        _ => Err(format!("log.dirs has {} folders: it must have exactly one", dirs.len())),
+        _ => Err(format!("log.dirs lists {} directories: exactly one is supported", dirs.len())),
     }
 }
 

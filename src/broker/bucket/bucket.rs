@@ -120,8 +120,8 @@ impl Bucket {
             Reading::Certain(table) => (table, None),
             Reading::Uncertain(table, Claimant { host, time }) => {
                 let note = format!(
-                    "a broker on host {host} began to take over at {time} and has not finished: it may drop the newest \
-                     records, if they were not acknowledged"
+                    "a broker on host {host} started a takeover at {time} and has not finished: it may drop the \
+                     newest records, if they were not acknowledged"
                 );
                 (table, Some(note))
             }
@@ -435,7 +435,7 @@ pub fn read_dir(url: &str, keys: Options) -> Result<Option<ReadOnlyDir>, Storage
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
     // Opening the store would create its folder.
     if strandline_store::folder_of(url).is_some_and(|folder| !folder.exists()) {
-        return Err(invalid("its folder does not exist".to_owned()));
+        return Err(invalid("its directory does not exist".to_owned()));
     }
     let (defaults, _) = Values::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());

@@ -77,7 +77,7 @@ impl Cache {
         drop(lock);
         match self.fs.remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %self.dir.display(), %error, "could not remove the cache of a data dir");
+                tracing::warn!(dir = %self.dir.display(), %error, "could not remove the data directory cache");
             }
             _ => {}
         }

@@ -27,7 +27,7 @@ pub enum Cause {
         time: String,
     },
     /// The claim of this broker is gone or differs.
-    #[error("was deleted or replaced while this broker ran")]
+    #[error("was deleted or replaced while this broker was running")]
     Replaced,
     /// A request of a running broker has failed for `bucket.timeout.ms`.
     #[error("could not be written for {seconds} s, and nothing that was acknowledged is lost: {error}")]
@@ -41,12 +41,14 @@ pub enum Cause {
     #[error("cannot be used: {0}")]
     Failed(String),
     /// The store has created an object that existed.
-    #[error("ignores \"create if absent\", so two brokers could write it: use a store with conditional writes")]
+    #[error(
+        "ignores \"create if absent\", so two brokers could write to it: use a store that supports conditional writes"
+    )]
     Unconditional,
     /// There are objects, but no claim.
     #[error(
-        "is not empty and is not a data dir: use an empty prefix. A URL with remote segments and tables belongs in \
-         object.store.url"
+        "is not empty and is not a data directory: use an empty prefix. A URL with remote segments and tables belongs \
+         in object.store.url"
     )]
     Foreign,
     /// An object is missing or has wrong bytes.

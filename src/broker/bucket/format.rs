@@ -113,10 +113,10 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
 pub(crate) fn decode(name: JournalName, mut bytes: Bytes) -> Result<Content, Cause> {
     let object = Object::Journal(name);
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
-        return Err(Cause::Damaged(format!("{object} is no journal object")));
+        return Err(Cause::Damaged(format!("{object} is not a journal object")));
     };
     if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
-        return Err(Cause::Damaged(format!("{object} has a wrong CRC")));
+        return Err(Cause::Damaged(format!("{object} failed its CRC check")));
     }
     bytes.truncate(body.len());
     bytes.advance(MAGIC.len());

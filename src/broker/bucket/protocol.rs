@@ -234,7 +234,7 @@ pub(crate) async fn read_chunk(objects: &dyn Objects, chunk: Chunk, file: &str) 
     let object = Object::Chunk(chunk.name);
     match objects.get(object, chunk.len.into()).await? {
         Some(bytes) if bytes.len() == chunk.len as usize && crc32c::crc32c(&bytes) == chunk.crc => Ok(bytes),
-        Some(_) => Err(Cause::Damaged(format!("{object} of {file} has a wrong CRC"))),
+        Some(_) => Err(Cause::Damaged(format!("{object} of {file} failed its CRC check"))),
         None => Err(Cause::Damaged(format!("{object} of {file} is missing"))),
     }
 }

@@ -136,7 +136,7 @@ impl Shared {
             match step().await {
                 Ok(done) => return done,
                 Err(cause) => {
-                    tracing::warn!(error = %self.error(cause), "could not delete objects that are not needed")
+                    tracing::warn!(error = %self.error(cause), "could not delete obsolete objects")
                 }
             }
             self.clock.sleep(BETWEEN_DELETIONS).await;

@@ -223,7 +223,7 @@ impl LogDir {
             } else if let Some(partition) = parse_name(&entry.name) {
                 partitions.push(partition);
             } else {
-                self.notes.push(format!("{} is not the folder of a partition: ignored", entry.name));
+                self.notes.push(format!("ignoring {}: not a partition directory", entry.name));
             }
         }
         partitions.sort_unstable();

@@ -60,7 +60,7 @@ pub enum StorageError {
     #[error("the log in {0} is closed")]
     Closed(PathBuf),
     /// Another process has locked the folder.
-    #[error("{path} is in use by process {holder}: a data dir belongs to one broker at a time")]
+    #[error("{path} is in use by process {holder}: only one broker can use a data directory at a time")]
     Locked {
         /// The folder.
         path: PathBuf,
@@ -79,7 +79,7 @@ pub enum StorageError {
         holder: String,
     },
     /// The folder is not a data dir.
-    #[error("{path} is not a data dir: {text}")]
+    #[error("{path} is not a data directory: {text}")]
     NoDataDir {
         /// The folder.
         path: PathBuf,

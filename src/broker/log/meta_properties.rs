@@ -75,7 +75,7 @@ impl MetaProperties {
         let is_one_of_several = root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
         for dir in [root].into_iter().chain(root.parent().filter(|_| is_one_of_several)) {
             if matches!(fs.stat(&dir.join(INCOMPLETE)), Ok(Some(_))) {
-                let text = "a restore or a fork into this folder has not finished: wait for it, or repeat it";
+                let text = "a restore or fork into this directory has not finished: wait for it, or run it again";
                 return Err(StorageError::Damaged { path: dir.to_owned(), damage: Damage(text.to_owned()) });
             }
         }

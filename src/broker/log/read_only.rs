@@ -69,8 +69,8 @@ impl ReadOnlyDir {
         dir.meta = MetaProperties::read(dir.fs(), root)?;
         if dir.meta.is_none() && dir.partitions()?.is_empty() {
             let text = match names.iter().any(|entry| entry.name.ends_with(LOG) && base_of(&entry.name).is_some()) {
-                true => "it is the folder of a partition: name the folder above it".to_owned(),
-                false => "it has neither a meta.properties nor a folder of a partition".to_owned(),
+                true => "it is a partition directory: specify its parent directory".to_owned(),
+                false => "it contains neither meta.properties nor a partition directory".to_owned(),
             };
             return Err(StorageError::NoDataDir { path: root.to_owned(), text });
         }

@@ -51,7 +51,7 @@ pub enum WriteError {
     #[error("the disk that holds bucket.cache.dir is full: free up space, or move the cache to a larger disk")]
     CacheFull,
     /// The log dir is in an object store, and too many bytes wait to be stored.
-    #[error("the object store with the data dir is unreachable, or slower than the producers")]
+    #[error("the object store holding the data directory is unreachable, or slower than the producers")]
     StoreBehind,
     /// The log rejected the batch.
     #[error(transparent)]

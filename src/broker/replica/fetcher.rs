@@ -407,7 +407,7 @@ impl Task {
             Ok(response) => {
                 *self.fetcher.unanswered_since.lock() = None;
                 if self.lost.found(self.leader) {
-                    tracing::info!(leader = self.leader, "fetching from a leader works again");
+                    tracing::info!(leader = self.leader, "resumed fetching from a leader");
                 }
                 response
             }

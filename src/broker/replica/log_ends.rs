@@ -12,7 +12,12 @@ use super::manager::ReplicaManager;
 pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks: &Offsets, was_clean: bool) -> bool {
     let mut lost = high_watermarks.iter().filter(|(id, offset)| **offset > 0 && !folders.contains(id));
     let Some((partition, high_watermark)) = lost.next() else { return folders.is_empty() && !was_clean };
-    tracing::error!(%partition, high_watermark, others = lost.count(), "the folder of a partition with records is missing");
+    tracing::error!(
+        %partition,
+        high_watermark,
+        others = lost.count(),
+        "the directory of a non-empty partition is missing"
+    );
     true
 }
 
@@ -27,14 +32,14 @@ impl ReplicaManager {
         for partition in self.closed.get_mut().iter() {
             // A folder that cannot be read is reported when its log is opened.
             if let Ok(Some(problem)) = self.dir.lost_end(partition) {
-                tracing::error!(%partition, problem, "a log has lost records since the last stop");
+                tracing::error!(%partition, problem, "a log has lost records since the last shutdown");
                 self.short_logs.get_mut().insert(partition.clone());
                 self.has_lost_logs = true;
             } else if matches!(self.dir.topic_id(partition), Ok(None))
                 && matches!(self.dir.holds_records(partition), Ok(true))
             {
                 // The folder may be set aside, so this replica must not stay eligible.
-                tracing::warn!(%partition, "the folder of a partition has records but no topic id");
+                tracing::warn!(%partition, "a partition directory has records but no topic id");
                 self.has_lost_logs = true;
             }
         }

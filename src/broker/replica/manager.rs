@@ -135,7 +135,7 @@ impl ReplicaManager {
         if !dir.was_clean() && !closed.is_empty() {
             tracing::info!(
                 partitions = closed.len(),
-                "the last stop was not clean: logs are recovered as they are opened"
+                "the last shutdown was not clean: logs are recovered as they are opened"
             );
         }
         let fs = dir.handles().fs().clone();

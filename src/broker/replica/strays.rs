@@ -56,7 +56,10 @@ impl ReplicaManager {
             let _claim = self.openings.claim(id);
             if self.dir.topic_id(id)?.is_some_and(&is_deleted) && self.closed.lock().remove(id) {
                 self.dir.remove_folder(&self.dir.path_of(id))?;
-                tracing::info!(partition = %id, "removed the folder of a topic that was deleted while this broker was down");
+                tracing::info!(
+                    partition = %id,
+                    "removed the directory of a topic that was deleted while this broker was down"
+                );
                 removed.insert(id.clone());
             }
         }
@@ -129,6 +132,10 @@ fn stray_path(dir: &LogDir, partition: &TopicPartition) -> PathBuf {
     let name = format!("{partition}.{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
     // A folder's name has at most 255 bytes.
     let name = name.get(name.len().saturating_sub(255)..).unwrap_or(&name);
-    tracing::warn!(%partition, %name, "set aside a folder that is not a partition of this cluster, or has no topic id");
+    tracing::warn!(
+        %partition,
+        %name,
+        "set aside a directory that is not a partition of this cluster, or has no topic id"
+    );
     dir.root().join(name)
 }

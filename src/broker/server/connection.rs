@@ -73,7 +73,7 @@ enum Ended {
     Refused(String),
     #[error("idle for {0:?} (connections.max.idle.ms)")]
     Idle(Duration),
-    #[error("idle for the longest when there were too many connections (max.connections)")]
+    #[error("least recently used when the connection limit was reached (max.connections)")]
     Excess,
     #[error("the client did not read its responses while the broker was stopping")]
     Unread,

@@ -111,10 +111,13 @@ impl Server {
     pub fn follow(&self, values: &Values) {
         match self.security.follow(values, &self.spec) {
             Ok(true) => {
-                info!(listener = %self.spec.endpoint, "new connections get the certificates of changed configs")
+                info!(
+                    listener = %self.spec.endpoint,
+                    "reloaded the certificates for new connections after a configuration change"
+                )
             }
             Ok(false) => {}
-            Err(error) => warn!(%error, "could not read changed certificates: the old ones stay in use"),
+            Err(error) => warn!(%error, "could not reload the certificates: the old ones stay in use"),
         }
     }
 
@@ -147,7 +150,7 @@ impl Server {
         if let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
             && let Err(reason) = self.listener.limit_send_buffer(bytes)
         {
-            warn!(address = %self.address, %reason, "the send buffer cannot have the size of socket.send.buffer.bytes");
+            warn!(address = %self.address, %reason, "could not set the send buffer size to socket.send.buffer.bytes");
         }
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
         let gate = Gate::default();
@@ -182,13 +185,16 @@ impl Server {
             let place = match gate.enter(peer.ip(), limits.of_address(peer.ip()), clock.monotonic()) {
                 Ok(place) => place,
                 Err(count) => {
-                    info!(%peer, "connection closed: its address has {count} already (max.connections.per.ip)");
+                    info!(
+                        %peer,
+                        "connection closed: its address already has {count} connections (max.connections.per.ip)"
+                    );
                     continue;
                 }
             };
             let is_client = broker.node().is_for_clients(self.spec.role, &name);
             if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
-                info!(%peer, "connection refused: its address opens too many a second (connection_creation_rate)");
+                info!(%peer, "connection refused: its address exceeded the rate limit (connection_creation_rate)");
                 shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
                 continue;
             }

@@ -47,7 +47,10 @@ pub enum TopicsError {
     )]
     NoData(String),
     /// The store has several clusters, or not this one.
-    #[error("{url} has segments of these clusters: {}; name one of them by its id, with --cluster-id or cluster_id=", .known.join(", "))]
+    #[error(
+        "{url} contains segments from these clusters: {}; select one with --cluster-id or cluster_id=",
+        .known.join(", ")
+    )]
     Cluster {
         /// The URL of the store.
         url: String,

@@ -135,10 +135,10 @@ pub(super) fn saved_as(name: &str) -> String {
 pub(super) fn check_change(options: &Options, headers: &HeaderMap) -> Result<(), Problem> {
     let refused = |sentence: &str| Err(Problem { status: StatusCode::FORBIDDEN, sentence: sentence.to_owned() });
     if !options.can_change {
-        return refused("this console only reads: start it with --allow-changes, or allow_changes=True in Python");
+        return refused("this console is read-only: start it with --allow-changes, or allow_changes=True in Python");
     }
     if !headers.contains_key(ORIGIN) {
-        return refused("a change needs the Origin header, which the console's page sends");
+        return refused("changes require the Origin header, which the console page sends");
     }
     Ok(())
 }

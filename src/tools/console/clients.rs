@@ -91,7 +91,7 @@ pub(super) async fn get(
         Some(pushed) => pushed.samples().await,
         None => Vec::new(),
     };
-    let missing = || Problem::missing(format!("no client pushes metrics as {instance}: it may have ended"));
+    let missing = || Problem::missing(format!("no client is pushing metrics as {instance}: it may have exited"));
     let (client, mut values) = grouped(samples).remove(&instance).ok_or_else(missing)?;
     values.retain(|value| wanted.matches(&[&value.metric, &value.attributes]));
     Ok(Json(OneClient { client, values: Rows { total: values.len(), rows: page.of(values) } }))

@@ -49,7 +49,7 @@ pub(super) async fn get(
     let resume = names.first().filter(|name| ***name == *first).map(|_| resume);
     let (searching, start) = (console.clone(), search.since.map_or(Position::Earliest, Position::Time));
     let reading = tokio::task::spawn_blocking(move || read(&searching, finder, &names, &start, resume));
-    let (found, next) = reading.await.map_err(|_| Problem::failed("the search has failed"))??;
+    let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
     let groups = match found.hits.is_empty() {
         true => Groups::default(),
         false => console.ask(Groups::of_cluster(console.admin())).await?,

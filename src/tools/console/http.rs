@@ -93,12 +93,12 @@ pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
     let is_known = name.eq_ignore_ascii_case("localhost") || names.iter().any(|known| known.eq_ignore_ascii_case(name));
     if !is_address && !is_known {
         return Some(format!(
-            "the Host {host:?} is not a name of this server: open it as localhost or by its address\n"
+            "the Host {host:?} is not a name of this server: use localhost or the server's IP address\n"
         ));
     }
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
     let is_same = origin.split_once("://").is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host));
-    (!is_same).then(|| format!("the Origin {origin:?} is another website than {host}\n"))
+    (!is_same).then(|| format!("the Origin {origin:?} does not match {host}\n"))
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl Console {
         tokio::select! {
             answer = asking => Ok(answer?),
             () = self.admin.network().connector().clock.sleep(PATIENCE) => {
-                let error = ClientError::timeout("the answer of the cluster", PATIENCE);
+                let error = ClientError::timeout("the cluster's response", PATIENCE);
                 Err(error.because(self.admin.network().trouble()).into())
             }
         }

@@ -51,7 +51,7 @@ impl Console {
                 false => Problem::failed(error.to_string()),
             }),
             () = self.admin.network().connector().clock.sleep(PATIENCE) => {
-                Err(Problem::failed(format!("the schema registry did not answer within {PATIENCE:?}")))
+                Err(Problem::failed(format!("the schema registry did not respond within {PATIENCE:?}")))
             }
         }
     }
@@ -78,7 +78,7 @@ pub(super) async fn get(
 ) -> Result<Json<Version>, Problem> {
     let registry =
         console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;
-    let name = wanted.name.ok_or_else(|| Problem::invalid("name is missing: it must be that of a subject"))?;
+    let name = wanted.name.ok_or_else(|| Problem::invalid("name is missing: specify a subject name"))?;
     let versions = console.ask_registry(registry.version_numbers(&name)).await?;
     let version = wanted.version.or(versions.last().copied());
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;

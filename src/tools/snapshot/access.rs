@@ -48,7 +48,7 @@ impl Access {
         access.add_broker_configs(admin).await?;
         // Only a client that has logged in may have tokens, and may ask for them.
         if admin.describe_delegation_tokens(None).await.is_ok_and(|tokens| !tokens.is_empty()) {
-            access.notes.push("the snapshot lacks the delegation tokens: create new ones".to_owned());
+            access.notes.push("the snapshot does not include delegation tokens: create new ones".to_owned());
         }
         Ok(access)
     }
@@ -57,7 +57,7 @@ impl Access {
     fn unless_refused<T>(&mut self, what: &str, response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         match response {
             Err(error @ (ClientError::Kafka { .. } | ClientError::UnsupportedVersion { .. })) => {
-                self.notes.push(format!("the snapshot lacks any {what}: {error}"));
+                self.notes.push(format!("the snapshot does not include {what}: {error}"));
                 Ok(None)
             }
             response => response.map(Some),
@@ -73,13 +73,15 @@ impl Access {
         let Some(acls) = self.unless_refused("ACLs", response)? else {
             let hidden = if is_whole { "topics and groups" } else { "groups" };
             self.notes.push(format!(
-                "the snapshot may lack {hidden} that this client may not describe: only with the permission Describe on the \
-                 cluster can it find out"
+                "the snapshot may be missing {hidden} that this client cannot describe: checking requires Describe \
+                 permission on the cluster"
             ));
             return Ok(());
         };
         if is_whole && let Some(hidden) = hidden_topics(admin, &acls).await? {
-            self.notes.push(format!("the snapshot may lack topics, because this client may not describe {hidden}"));
+            self.notes.push(format!(
+                "the snapshot may be missing topics, because this client is not authorized to describe {hidden}"
+            ));
         }
         self.records.extend(plan::create_acls(image, &acls));
         Ok(())
@@ -94,7 +96,9 @@ impl Access {
             };
             match alter_quotas(&change) {
                 Ok(quotas) => self.records.extend(quotas),
-                Err(refusal) => self.notes.push(format!("the snapshot lacks a quota of {entity}: {refusal}")),
+                Err(refusal) => {
+                    self.notes.push(format!("the snapshot does not include a quota for {entity}: {refusal}"))
+                }
             }
         }
         Ok(())
@@ -104,8 +108,9 @@ impl Access {
         let users = self.unless_refused("users", admin.describe_users(&[]).await)?.unwrap_or_default();
         if !users.is_empty() {
             self.notes.push(format!(
-                "the snapshot lacks the passwords of {}, because no cluster returns them: these users cannot log in until they \
-                 get new ones. `strandline restore --add-scram` sets those of an administrator and of the brokers",
+                "the snapshot does not include the passwords of {}, because clusters never expose them: these users \
+                 cannot log in until they get new ones. `strandline restore --add-scram` sets the administrator and \
+                 broker passwords",
                 listed(users.iter().map(|(user, _)| user))
             ));
         }
@@ -132,7 +137,7 @@ impl Access {
         let resources: Vec<Resource> = [None].into_iter().chain(brokers).map(Resource::Broker).collect();
         let response = admin.describe_configs(&resources, false).await;
         let response = response.and_then(|each| each.into_iter().map(|(_, configs)| configs).collect());
-        let each: Vec<Vec<_>> = self.unless_refused("dynamic configs of brokers", response)?.unwrap_or_default();
+        let each: Vec<Vec<_>> = self.unless_refused("dynamic broker configs", response)?.unwrap_or_default();
         let mut left_out = BTreeSet::new();
         for (resource, configs) in resources.iter().zip(each) {
             if *resource != Resource::Broker(None) {
@@ -149,7 +154,8 @@ impl Access {
             }
         }
         if !left_out.is_empty() {
-            self.notes.push(format!("the snapshot lacks these dynamic configs of brokers: {}", listed(left_out)));
+            self.notes
+                .push(format!("the snapshot does not include these dynamic broker configs: {}", listed(left_out)));
         }
         Ok(())
     }

@@ -100,7 +100,7 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
         Ok(true) => Ok(()),
         _ => Err(damaged(
             path,
-            "it is not a whole snapshot: a snapshot needs a new path, or that of an older snapshot".to_owned(),
+            "it is not a complete snapshot: a snapshot needs a new path, or the path of an older snapshot".to_owned(),
         )),
     }
 }
@@ -124,7 +124,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             }
             // An archive may come from anywhere, and its files must stay in the folder.
             let Some(name) = name_inside(&given).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
-                let text = format!("{} is not a file of a snapshot", given.display());
+                let text = format!("{} is not a snapshot file", given.display());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             };
             last = name.display().to_string();
@@ -148,7 +148,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
         let place = if last.is_empty() { String::new() } else { format!(" after {last}") };
         CopyError::file(from)(io::Error::new(
             error.kind(),
-            format!("the archive is damaged or was cut off{place}: {error}"),
+            format!("the archive is damaged or truncated{place}: {error}"),
         ))
     })
 }

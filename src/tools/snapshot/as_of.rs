@@ -143,7 +143,7 @@ impl Assembled {
                     walk_records(&reader, cut.max(start), note_older).map_err(fail)?;
                 }
                 if has_older {
-                    let cause = "a partition ends at its first newer record, and older ones followed that";
+                    let cause = "a partition is cut at its first newer record, which was followed by older records";
                     lost.entry(cause).or_default().insert(id.topic.clone());
                 }
                 let read_to = self.read_by_pipelines(&as_of, &id).min(reader.log_end_offset());
@@ -182,7 +182,7 @@ impl Assembled {
         }
         for (cause, topics) in lost {
             self.notes.extend(
-                topics.into_iter().map(|topic| format!("topic {topic} may lack records of that time: {cause}")),
+                topics.into_iter().map(|topic| format!("topic {topic} may be missing records from that time: {cause}")),
             );
         }
         Ok(as_of)
@@ -208,8 +208,8 @@ impl Assembled {
         // may have changed since, so only the gaps show it.
         let has_passed = self.cleaned.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
         if has_passed && has_gaps(reader, start, cut)? {
-            return Ok(Some("compaction has removed the values of keys that were written again later"));
+            return Ok(Some("compaction has removed the values of keys that were overwritten later"));
         }
-        Ok((start > 0 && cut <= start).then_some("retention or DeleteRecords has deleted all records that are older"))
+        Ok((start > 0 && cut <= start).then_some("retention or DeleteRecords has deleted all older records"))
     }
 }

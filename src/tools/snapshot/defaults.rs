@@ -82,8 +82,8 @@ impl Assembled {
             if let Some(value) = defaults.get(name).filter(|_| !is_set) {
                 self.image.set_config((ResourceType::Broker, ""), name, Some(value))?;
                 self.notes.push(format!(
-                    "the origin's brokers had {name}={value}: it is now a dynamic default of all brokers, which overrides \
-                     their properties, so that no record is deleted earlier"
+                    "the source cluster's brokers had {name}={value}: it is now a dynamic default for all brokers, \
+                     which overrides their properties, so that no record is deleted earlier"
                 ));
             }
         }

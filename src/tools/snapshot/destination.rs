@@ -120,7 +120,7 @@ impl Drop for Destination {
         if !self.is_complete
             && let Err(error) = clear(self.fs.as_ref(), &self.dir).and_then(|()| self.remove_mark())
         {
-            tracing::warn!(%error, "could not delete an incomplete data dir");
+            tracing::warn!(%error, "could not delete an incomplete data directory");
         }
     }
 }

@@ -15,8 +15,8 @@ use super::assemble::{Assembled, CopyError, open_log};
 /// Returns the sentence about a topic whose oldest segment is older than its retention.
 pub fn expired_records(topic: &str, retention_ms: i64) -> String {
     format!(
-        "topic {topic} has records that are older than its retention.ms of {retention_ms}: the brokers delete them at their \
-         next check, unless it is raised before"
+        "topic {topic} has records older than its retention.ms of {retention_ms}: the brokers will delete them at \
+         their next check, unless you raise it first"
     )
 }
 

@@ -219,7 +219,10 @@ impl Fetched<'_> {
         let took = clock.monotonic().saturating_sub(began).as_millis();
         let hasty = self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= took);
         copy.notes.extend(hasty.map(|(name, _)| {
-            format!("the snapshot may lack tombstones of topic {name}, because it took longer than delete.retention.ms")
+            format!(
+                "the snapshot may be missing tombstones of topic {name}, because it took longer than \
+                 delete.retention.ms"
+            )
         }));
         Ok(())
     }
@@ -257,9 +260,12 @@ impl Fetched<'_> {
             copy.ends.retain(|id, _| id.topic != name);
             copy.starts.retain(|id, _| id.topic != name);
             copy.replicas.remove(&name);
-            let has_new =
-                if current.contains_key(name.as_str()) { ", and has the new topic with its name" } else { "" };
-            copy.notes.push(format!("topic {name} was deleted meanwhile: the snapshot leaves it out{has_new}"));
+            let has_new = if current.contains_key(name.as_str()) {
+                ", and includes the new topic with the same name"
+            } else {
+                ""
+            };
+            copy.notes.push(format!("topic {name} was deleted during the snapshot: the snapshot omits it{has_new}"));
         }
         Ok(())
     }
@@ -364,11 +370,11 @@ impl Fetched<'_> {
         let is_torn = |found: &Found| found.open.difference(&found.ended).any(|producer| ended.contains(producer));
         let torn = found.iter().filter(|(_, found)| is_torn(found)).map(|(id, _)| id);
         let causes: [(Vec<_>, _); 2] = [
-            (grown.collect(), "keys that were written again and compacted while it was taken"),
+            (grown.collect(), "keys that were overwritten and compacted while it was taken"),
             (torn.collect(), "records of a transaction that ended while it was taken"),
         ];
         let note = |(ids, what): (Vec<&TopicPartition>, &str)| {
-            format!("in {}, the snapshot may lack {what}", listed(ids.iter().map(ToString::to_string)))
+            format!("in {}, the snapshot may be missing {what}", listed(ids.iter().map(ToString::to_string)))
         };
         Ok(causes.into_iter().filter(|(ids, _)| !ids.is_empty()).map(note).collect())
     }
@@ -380,8 +386,8 @@ impl Fetched<'_> {
         let Some((_, Ok(topic))) = described.into_iter().next() else { return Ok(()) };
         if !is_whole && !self.topics.contains_key(SCHEMAS_TOPIC) {
             self.copy.notes.push(format!(
-                "the snapshot lacks the topic {SCHEMAS_TOPIC}: if values have schema ids, add it to the topics, because a new \
-                 schema would get one of these ids"
+                "the snapshot does not include the topic {SCHEMAS_TOPIC}: if values have schema ids, add it to the \
+                 topics, because a new schema would reuse one of these ids"
             ));
             return Ok(());
         }
@@ -491,7 +497,7 @@ async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> 
     while let Some(first) = waiting.first() {
         if clock.monotonic() >= deadline {
             return Ok(Some(format!(
-                "the snapshot may lack records of transaction {}: its commit has not ended",
+                "the snapshot may be missing records of transaction {}: its commit has not completed",
                 first.id
             )));
         }

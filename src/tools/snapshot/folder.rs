@@ -197,7 +197,7 @@ impl Manifest {
                 return Err(damaged(&path, "the file is missing".to_owned()));
             };
             if stat.len != info.size {
-                return Err(damaged(&path, format!("it has {} bytes: it must have {}", stat.len, info.size)));
+                return Err(damaged(&path, format!("it has {} bytes: expected {}", stat.len, info.size)));
             }
             if let Some(crc) = info.crc
                 && checksum(fs, &path)? != crc
@@ -318,7 +318,8 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     }
     let Some(other) = others.into_iter().filter(|name| !is_listed(name)).min() else { return Ok(true) };
     let text = format!(
-        "it is a folder with other files, such as {other}: a snapshot needs a new path, or that of an older snapshot"
+        "it is a directory with other files, such as {other}: a snapshot needs a new path, or the path of an older \
+         snapshot"
     );
     Err(damaged(path, text))
 }

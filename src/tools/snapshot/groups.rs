@@ -48,7 +48,7 @@ impl Groups {
                     if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)
                         || matches!(error, ClientError::UnsupportedVersion { .. }) =>
                 {
-                    groups.notes.push(format!("the snapshot lacks group {}: {error}", group.id));
+                    groups.notes.push(format!("the snapshot does not include group {}: {error}", group.id));
                 }
                 Err(error) => return Err(error),
                 Ok(has_positions) => configured.extend((has_positions || is_whole).then_some(group.id)),
@@ -67,12 +67,12 @@ impl Groups {
         let Ok(response) = admin.network().call_any(&request).await else { return BTreeSet::new() };
         if response.error_code != ErrorCode::NONE {
             self.notes.push(format!(
-                "the snapshot lacks any configs of groups that were never used: {}",
+                "the snapshot does not include configs of groups that were never used: {}",
                 response.error_code
             ));
         }
         if response.config_resources.iter().any(|resource| resource.resource_type == metrics) {
-            self.notes.push("the snapshot lacks the subscriptions to the metrics of clients".to_owned());
+            self.notes.push("the snapshot does not include client metrics subscriptions".to_owned());
         }
         let found = response.config_resources.into_iter().filter(|resource| resource.resource_type == groups);
         found.map(|resource| resource.resource_name.to_string()).collect()
@@ -103,7 +103,8 @@ impl Groups {
         for (_, configs) in admin.describe_configs(&[Resource::Group(id.to_owned())], false).await? {
             if configs.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)) {
                 self.notes.push(format!(
-                    "the snapshot lacks any configs of group {id}: they need the permission DescribeConfigs on it"
+                    "the snapshot does not include the configs of group {id}: reading them requires DescribeConfigs \
+                     permission"
                 ));
             }
             let own = configs.into_iter().flatten().filter(|config| config.source == OF_GROUP);

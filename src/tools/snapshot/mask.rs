@@ -142,7 +142,7 @@ impl Names {
             content.value = Some(masked.map_err(|error| {
                 format!(
                     "the value is not JSON ({error}), so its fields cannot be masked: use a function in Python, or \
-                     leave the topic out with --topics"
+                     exclude the topic with --topics"
                 )
             })?);
         }

@@ -60,7 +60,7 @@ fn followed(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
         path = parent(&path).join(target).components().collect();
         // Its volume may not be mounted.
         if fs.stat(parent(&path))?.is_none() {
-            let text = format!("it is a link to {}, whose folder does not exist", path.display());
+            let text = format!("it is a link to {}, whose directory does not exist", path.display());
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, text));
         }
     }
@@ -107,7 +107,7 @@ impl Workspace {
         let lock = fs.create_dir_all(&dir).and_then(|()| fs.lock(&dir.join(LOCK))).map_err(CopyError::file(parent))?;
         // A snapshot may have passwords. Some volumes have no permissions.
         if let Err(error) = fs.set_access(&dir, None) {
-            tracing::debug!(path = %dir.display(), %error, "other users may read a temporary folder");
+            tracing::debug!(path = %dir.display(), %error, "a temporary directory may be readable by other users");
         }
         Ok(Workspace { fs: fs.clone(), dir, path: path.to_owned(), is_for_archive: false, _lock: lock })
     }
@@ -146,7 +146,7 @@ impl Workspace {
 impl Drop for Workspace {
     fn drop(&mut self) {
         if let Err(error) = clean_up(self.fs.as_ref(), &self.dir, &self.path) {
-            tracing::warn!(path = %self.dir.display(), %error, "could not delete a temporary folder");
+            tracing::warn!(path = %self.dir.display(), %error, "could not delete a temporary directory");
         }
     }
 }

@@ -93,7 +93,7 @@ impl Connection {
         let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
         let refused = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
-        let no_login = "this listener has no authentication: set security.protocol to PLAINTEXT or SSL";
+        let no_login = "this listener does not use authentication: set security.protocol to PLAINTEXT or SSL";
         let (Ok(version), Ok(_)) = (self.version(ApiKey::SaslAuthenticate), self.version(ApiKey::SaslHandshake)) else {
             return Err(refused(ErrorCode::ILLEGAL_SASL_STATE, no_login));
         };

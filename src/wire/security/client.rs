@@ -135,7 +135,7 @@ impl Login {
 fn unknown(name: &str) -> SetupError {
     let known = Mechanism::ALL.map(Mechanism::name).join(", ");
     let hint = match name {
-        "AWS_MSK_IAM" => "use OAUTHBEARER with a token of the package aws-msk-iam-sasl-signer-python",
+        "AWS_MSK_IAM" => "use OAUTHBEARER with a token from the package aws-msk-iam-sasl-signer-python",
         _ => "it is not supported",
     };
     SetupError(format!("sasl.mechanism is {name}: {hint}; it must be one of {known}"))
@@ -145,8 +145,8 @@ fn kerberos(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Cre
     let has_password = keys.client_only(key::SASL_PASSWORD).is_some()
         || module.is_some_and(|module| module.option("password").is_some());
     if has_password {
-        let sentence = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos takes no password: set \
-                        sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or leave out the password";
+        let sentence = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos does not use a password: set \
+                        sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or omit the password";
         return Err(SetupError(sentence.to_owned()));
     }
     Ok(Credentials::Kerberos(Arc::new(Initiator::of(keys, module)?)))
@@ -163,7 +163,7 @@ fn password(
     let is_token = keys.client_only(key::SASL_TOKENAUTH)
         || option("tokenauth").is_some_and(|value| value.reveal().eq_ignore_ascii_case("true"));
     if is_token && mechanism == Mechanism::Plain {
-        let sentence = "sasl.tokenauth is true: delegation tokens log in by SCRAM-SHA-256 or SCRAM-SHA-512, so set \
+        let sentence = "sasl.tokenauth is true: delegation tokens require SCRAM-SHA-256 or SCRAM-SHA-512, so set \
                         sasl.mechanism to one of them";
         return Err(SetupError(sentence.to_owned()));
     }

@@ -30,7 +30,7 @@ const MAX_ROUNDS: u64 = 10_000_000;
 /// The most memory for scrypt.
 const MAX_MEMORY: u64 = 1 << 30;
 /// How to bring a key into a form that is read.
-const CONVERT: &str = "openssl pkcs8 -topk8 -in OLD.key -out NEW.key converts it";
+const CONVERT: &str = "convert it with openssl pkcs8 -topk8 -in OLD.key -out NEW.key";
 
 /// The ciphers, all in CBC mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

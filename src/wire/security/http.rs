@@ -219,7 +219,7 @@ fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> Pend
         let opening = async move {
             let response = sender.send_request(request?).await.map_err(|error| explained(&error))?;
             if !response.status().is_success() {
-                return Err(format!("it refuses the tunnel with HTTP status {}", response.status().as_u16()));
+                return Err(format!("it rejected the tunnel with HTTP status {}", response.status().as_u16()));
             }
             let upgraded = hyper::upgrade::on(response).await.map_err(|error| explained(&error))?;
             Ok(Box::new(TokioIo::new(upgraded)) as BoxStream)

@@ -59,7 +59,7 @@ fn owner(
     parsed.sort_by_key(|(_, certificate)| Reverse(certificate.validity().not_after.timestamp()));
     let other = || match certificates {
         [] => "its key has no certificate".to_owned(),
-        _ => "its key belongs to none of its certificates".to_owned(),
+        _ => "its key does not match any of its certificates".to_owned(),
     };
     if let PrivateKeyDer::Pkcs8(pkcs8) = key
         && with_public_key(pkcs8.secret_pkcs8_der(), &[]).is_some()
@@ -138,11 +138,11 @@ fn unusable(key: &PrivateKeyDer<'_>) -> String {
         Some((name, curve)) if name == EC => {
             let curve =
                 value(curve, OBJECT_ID).map_or("that it defines itself".to_owned(), |(name, _)| known(dotted(name)));
-            format!("its key is on the curve {curve}, which is not supported: make one on prime256v1 or secp384r1")
+            format!("its key is on the curve {curve}, which is not supported: generate one on prime256v1 or secp384r1")
         }
         Some((name, _)) => {
             let kind = known(name);
-            format!("its key is of the kind {kind}, which is not supported: make one for RSA, ECDSA or Ed25519")
+            format!("its key type is {kind}, which is not supported: generate an RSA, ECDSA or Ed25519 key")
         }
         None => damaged(),
     }
@@ -152,7 +152,7 @@ fn unusable(key: &PrivateKeyDer<'_>) -> String {
 fn rsa(key: &[u8]) -> Option<String> {
     let (modulus, _) = value(value(value(key, SEQUENCE)?.0, INTEGER)?.1, INTEGER)?;
     let bits = bits(modulus);
-    Some(format!("its RSA key has {bits} bits: make one with 2048, 3072 or 4096 bits, and the exponent 65537"))
+    Some(format!("its RSA key has {bits} bits: generate one with 2048, 3072 or 4096 bits, and the exponent 65537"))
 }
 
 /// Returns the number of bits of an unsigned integer.

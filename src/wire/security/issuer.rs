@@ -130,7 +130,7 @@ impl Issuer {
                     KeySource::Web(url, tls) => {
                         let fetched = tokio::select! {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
-                            () = clock.sleep(PATIENCE) => Err(format!("{} did not answer in {PATIENCE:?}", url.host)),
+                            () = clock.sleep(PATIENCE) => Err(format!("{} did not respond within {PATIENCE:?}", url.host)),
                         };
                         let next = if fetched.is_ok() { self.refresh } else { PATIENCE };
                         self.replace(fetched);
@@ -152,7 +152,7 @@ impl Issuer {
     fn replace(&self, keys: Result<Vec<Key>, String>) {
         match keys {
             Ok(keys) => *self.keys.write() = keys,
-            Err(error) => tracing::warn!(error, "could not read the keys of the token issuer"),
+            Err(error) => tracing::warn!(error, "could not read the token issuer's keys"),
         }
     }
 }

@@ -99,7 +99,7 @@ fn words(text: &str) -> Result<Vec<String>, String> {
             quote @ ('"' | '\'') => {
                 let mut word = String::new();
                 loop {
-                    match chars.next().ok_or("a quoted value has no end")? {
+                    match chars.next().ok_or("a quoted value is not terminated")? {
                         end if end == quote => break,
                         '\\' => word.extend(chars.next()),
                         other => word.push(other),
@@ -148,7 +148,7 @@ mod tests {
             ("A maybe;", "it must be CLASS"),
             ("A required x=\"hush\"", "end with a semicolon"),
             ("A required x \"hush\";", "its option x must be"),
-            ("A required x=\"hush", "no end"),
+            ("A required x=\"hush", "not terminated"),
             ("A required; B required;", "one login module"),
         ] {
             let error = parse(text).unwrap_err();

@@ -39,7 +39,7 @@ pub fn read(
     key_password: Option<&str>,
     decrypts_keys: bool,
 ) -> Result<Entries, String> {
-    let body = bytes.len().checked_sub(DIGEST).filter(|body| *body >= 12).ok_or("it is cut short")?;
+    let body = bytes.len().checked_sub(DIGEST).filter(|body| *body >= 12).ok_or("it is truncated")?;
     if let Some(password) = password {
         let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body]]);
         if digest != bytes[body..] {
@@ -74,7 +74,7 @@ pub fn read(
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], String> {
-    let (taken, left) = rest.split_at_checked(length).ok_or("it is cut short")?;
+    let (taken, left) = rest.split_at_checked(length).ok_or("it is truncated")?;
     *rest = left;
     Ok(taken)
 }
@@ -103,8 +103,8 @@ fn certificate(rest: &mut &[u8], version: u32) -> Result<Vec<u8>, String> {
 
 /// Decrypts a key.
 fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let data = octets(sealed).ok_or("its key is encrypted in an unknown way")?;
-    let end = data.len().checked_sub(DIGEST).filter(|end| *end > DIGEST).ok_or("its key is cut short")?;
+    let data = octets(sealed).ok_or("its key uses an unknown encryption algorithm")?;
+    let end = data.len().checked_sub(DIGEST).filter(|end| *end > DIGEST).ok_or("its key is truncated")?;
     let (salt, hidden, check) = (&data[..DIGEST], &data[DIGEST..end], &data[end..]);
     let password = utf16(password);
     let mut key = Vec::with_capacity(hidden.len());
@@ -114,7 +114,7 @@ fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
         key.extend(chunk.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
     if sha1(&[&password, &key]) != check {
-        return Err("the password of its key is wrong (ssl.key.password)".to_owned());
+        return Err("the key password is wrong (ssl.key.password)".to_owned());
     }
     Ok(key)
 }

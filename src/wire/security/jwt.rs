@@ -75,7 +75,7 @@ pub struct Expected {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// No known key has the id in the token: the issuer may have a new one.
-    #[error("no key of the issuer has the id {0:?}")]
+    #[error("the issuer has no key with id {0:?}")]
     UnknownKey(String),
     /// Another reason.
     #[error("{0}")]
@@ -150,13 +150,13 @@ pub fn check_claims(token: &str, expected: &Expected, now: Timestamp) -> Result<
     let claims = claims(token).ok_or("its claims are invalid")?;
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
     let now = now / 1000;
-    let expires = seconds("exp").ok_or("it has no exp")?;
-    let issued = seconds("iat").ok_or("it has no iat")?;
+    let expires = seconds("exp").ok_or("it has no exp claim")?;
+    let issued = seconds("iat").ok_or("it has no iat claim")?;
     if now >= expires.saturating_add(expected.skew) {
         return Err("it has expired".into());
     }
     if claims.get("nbf").is_some_and(|begins| !begins.is_number() && !begins.is_null()) {
-        return Err("its nbf is no number".into());
+        return Err("its nbf claim is not a number".into());
     }
     if issued > now + expected.skew || seconds("nbf").is_some_and(|begins| begins > now + expected.skew) {
         return Err("it is not valid yet".into());
@@ -232,7 +232,7 @@ mod tests {
             ("aud", json!("other"), "audience"),
             ("exp", json!(null), "no exp"),
             ("iat", json!(now + 300), "not valid yet"),
-            ("nbf", json!("4102444800"), "no number"),
+            ("nbf", json!("4102444800"), "not a number"),
             ("sub", json!(" "), "no sub"),
         ] {
             let mut wrong = claims.clone();

@@ -232,12 +232,14 @@ impl Logins {
         let known = Mechanism::ALL.map(Mechanism::name).join(", ");
         let mechanism = |name: &String| {
             Mechanism::named(name).ok_or_else(|| {
-                SetupError(format!("sasl.enabled.mechanisms has {name}: it is unknown; it must have some of {known}"))
+                SetupError(format!(
+                    "sasl.enabled.mechanisms contains the unknown mechanism {name}: expected one or more of {known}"
+                ))
             })
         };
         let mechanisms = names.iter().map(mechanism).collect::<Result<Vec<_>, _>>()?;
         if mechanisms.is_empty() {
-            return Err(SetupError(format!("sasl.enabled.mechanisms is empty: it must have some of {known}")));
+            return Err(SetupError(format!("sasl.enabled.mechanisms is empty: expected one or more of {known}")));
         }
         let mut logins = Logins {
             passwords: Passwords::default(),

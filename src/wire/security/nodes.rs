@@ -40,7 +40,7 @@ fn to(values: &Values, name: &str, mechanism: &str) -> Result<Security, SetupErr
     if protocol == SecurityProtocol::Plaintext {
         return Ok(Security::default());
     }
-    let named = |error| SetupError(format!("connections to other nodes by listener {name}: {error}"));
+    let named = |error| SetupError(format!("connections to other nodes on listener {name}: {error}"));
     let keys = SecurityKeys::of_listener(values, name).of_mechanism(mechanism);
     let is_kerberos = protocol.has_login() && Mechanism::named(mechanism) == Some(Mechanism::Gssapi);
     if is_kerberos && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none() {
@@ -166,8 +166,8 @@ impl NamedHosts {
         }
         self.known.contains(&entry).then(|| {
             format!(
-                "clients will refuse listener {name}, because its new certificate is not for the advertised host {host}: \
-                 add that to the subjectAltName of the certificate"
+                "clients will reject listener {name}, because its new certificate is not valid for the advertised \
+                 host {host}: add the host to the certificate's subjectAltName"
             )
         })
     }
@@ -265,7 +265,9 @@ fn missing_right(values: &Values, name: &str, mechanism: &str) -> Option<String>
         return None;
     }
     let advice = match user.as_str() {
-        "User:ANONYMOUS" => format!("give the listener a login: add {name}:SASL_SSL to listener.security.protocol.map"),
+        "User:ANONYMOUS" => {
+            format!("enable authentication on the listener: add {name}:SASL_SSL to listener.security.protocol.map")
+        }
         _ => format!("add {user} to super.users"),
     };
     Some(format!("nodes are {user} at listener {name}, which needs CLUSTER_ACTION on the cluster: {advice}"))
@@ -293,8 +295,8 @@ fn open_listeners(values: &Values) -> Result<Vec<String>, String> {
             if spec.role == Role::Controller { "act as a node of this cluster" } else { "read and write every topic" };
         let name = &spec.endpoint.name;
         format!(
-            "listener {} has no authentication: everyone who reaches it can {does}. Add {name}:SASL_SSL to \
-             listener.security.protocol.map, or close its port to others",
+            "listener {} has no authentication: anyone who can reach it can {does}. Add {name}:SASL_SSL to \
+             listener.security.protocol.map, or restrict access to its port",
             spec.endpoint
         )
     };
@@ -332,7 +334,7 @@ mod tests {
         let warnings = reviewed(&[]).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].starts_with(
-            "listener CONTROLLER://a.example:9093 has no authentication: everyone who reaches it can act"
+            "listener CONTROLLER://a.example:9093 has no authentication: anyone who can reach it can act"
         ));
     }
 

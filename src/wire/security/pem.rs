@@ -55,10 +55,10 @@ pub fn blocks(text: &str) -> Result<Vec<Block>, String> {
     let mut blocks = Vec::new();
     let mut rest = text;
     while let Some((_, after)) = rest.split_once(BEGIN) {
-        let (label, after) = after.split_once("-----").ok_or("it is cut short")?;
+        let (label, after) = after.split_once("-----").ok_or("it is truncated")?;
         let end = format!("-----END {label}-----");
         let (body, after) =
-            after.split_once(&end).ok_or_else(|| format!("its {label} is cut short: {end} is missing"))?;
+            after.split_once(&end).ok_or_else(|| format!("its {label} is truncated: {end} is missing"))?;
         blocks.push(block(label, body)?);
         rest = after;
     }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_damaged_block_is_named() {
         let missing = blocks("-----BEGIN CERTIFICATE-----\nMAA=").unwrap_err();
-        assert_eq!(missing, "its CERTIFICATE is cut short: -----END CERTIFICATE----- is missing");
+        assert_eq!(missing, "its CERTIFICATE is truncated: -----END CERTIFICATE----- is missing");
         let damaged = blocks("-----BEGIN CERTIFICATE-----\nMA%=\n-----END CERTIFICATE-----").unwrap_err();
         assert!(damaged.contains("not valid base64"), "{damaged}");
     }

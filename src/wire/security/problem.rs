@@ -19,12 +19,12 @@ pub fn explain(error: &io::Error, host: &str) -> String {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     );
     match of_tls(error) {
-        None if closed => "it closed the connection during the TLS handshake: its port may expect no TLS \
+        None if closed => "it closed the connection during the TLS handshake: its port may not use TLS \
                            (security.protocol PLAINTEXT or SASL_PLAINTEXT)"
             .to_owned(),
         None => error.to_string(),
         Some(Error::InvalidMessage(_)) => {
-            "it does not answer in TLS: its port expects security.protocol PLAINTEXT or SASL_PLAINTEXT".to_owned()
+            "it did not respond with TLS: its port expects security.protocol PLAINTEXT or SASL_PLAINTEXT".to_owned()
         }
         Some(Error::InvalidCertificate(problem)) => certificate(problem, host),
         Some(Error::AlertReceived(alert)) => refusal(*alert),
@@ -39,9 +39,9 @@ pub fn explain(error: &io::Error, host: &str) -> String {
 pub fn explain_client(error: &io::Error) -> String {
     match of_tls(error) {
         None => error.to_string(),
-        Some(Error::InvalidMessage(_)) => "the client does not speak TLS".to_owned(),
+        Some(Error::InvalidMessage(_)) => "the client is not using TLS".to_owned(),
         Some(Error::NoCertificatesPresented) => {
-            "the client has no certificate (ssl.client.auth is required)".to_owned()
+            "the client sent no certificate (ssl.client.auth is required)".to_owned()
         }
         Some(Error::InvalidCertificate(problem)) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
@@ -56,7 +56,7 @@ pub fn explain_client(error: &io::Error) -> String {
             | AlertDescription::UnknownCA => {
                 format!("the client does not accept this broker's certificate ({})", words(alert))
             }
-            alert => format!("the client ended the TLS connection ({})", words(alert)),
+            alert => format!("the client closed the TLS connection ({})", words(alert)),
         },
         Some(Error::PeerIncompatible(problem)) => {
             format!("the client shares no TLS version or cipher suite with this listener ({})", words(problem))
@@ -68,7 +68,7 @@ pub fn explain_client(error: &io::Error) -> String {
 /// Returns an error of the protocol itself.
 fn of_protocol(error: &Error) -> String {
     match error {
-        Error::PeerMisbehaved(problem) => format!("the other side broke the rules of TLS ({})", words(problem)),
+        Error::PeerMisbehaved(problem) => format!("the peer violated the TLS protocol ({})", words(problem)),
         other => other.to_string(),
     }
 }
@@ -78,7 +78,7 @@ fn fault(problem: &CertificateError) -> String {
     let known = match problem {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: is this machine's clock right?"
+            "is not valid yet: check this machine's clock"
         }
         CertificateError::BadEncoding => "is damaged",
         CertificateError::Revoked => "was revoked",
@@ -88,15 +88,16 @@ fn fault(problem: &CertificateError) -> String {
             "is signed with an algorithm that is not supported, such as SHA-1: it needs SHA-256 or a newer one"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for this purpose: its extendedKeyUsage must contain serverAuth for brokers, clientAuth for clients"
+            "is not valid for this purpose: its extendedKeyUsage must contain serverAuth for brokers, clientAuth for \
+             clients"
         }
         CertificateError::Other(OtherError(other)) => match &*other.to_string() {
             "UnsupportedCertVersion" => {
                 "has an old version: it needs version 3, which openssl writes if the certificate has extensions, such as \
                  subjectAltName"
             }
-            "CaUsedAsEndEntity" => "is the one of a CA (CA:TRUE): it must have signed another one for this",
-            "EndEntityUsedAsCa" => "was signed by a certificate that is not the one of a CA (CA:TRUE)",
+            "CaUsedAsEndEntity" => "is a CA certificate (CA:TRUE): use a leaf certificate signed by that CA",
+            "EndEntityUsedAsCa" => "was signed by a certificate that is not a CA certificate (CA:TRUE)",
             other => return format!("is refused ({})", words(&format_args!("{other}"))),
         },
         other => return format!("is refused ({})", words(other)),
@@ -126,12 +127,12 @@ fn words(value: &dyn Debug) -> String {
 }
 
 fn certificate(problem: &CertificateError, host: &str) -> String {
-    let switch = "connect by such a name, or set ssl.endpoint.identification.algorithm to an empty text";
+    let switch = "connect with a matching hostname, or set ssl.endpoint.identification.algorithm to an empty string";
     match problem {
         // A bad signature means another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate was signed by a CA that is not trusted: name the file \
-                                            with the CA in ssl.truststore.location (ssl.ca.location)"
+            "its certificate was signed by a CA that is not trusted: specify the CA file in ssl.truststore.location \
+             (ssl.ca.location)"
                 .to_owned()
         }
         CertificateError::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
@@ -169,7 +170,7 @@ fn refusal(alert: AlertDescription) -> String {
                 "it shares no TLS version or cipher suite with this client, or requires a client certificate ({alert})"
             )
         }
-        other => format!("it ended the TLS connection ({})", words(&other)),
+        other => format!("it closed the TLS connection ({})", words(&other)),
     }
 }
 
@@ -178,7 +179,7 @@ pub const ALERT: [u8; 2] = [0x15, 0x03];
 
 /// The error of a client that sent a request without TLS, and got an answer in TLS.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("it answers in TLS: set security.protocol to SSL or SASL_SSL")]
+#[error("it responded with TLS: set security.protocol to SSL or SASL_SSL")]
 pub struct AnswersInTls;
 
 /// Returns whether a failed handshake will fail again, because something must be changed. A broker that stops also
@@ -212,7 +213,7 @@ mod tests {
     #[test]
     fn each_problem_comes_with_a_remedy() {
         let eof = io::Error::from(io::ErrorKind::UnexpectedEof);
-        assert!(explain(&eof, "host").contains("its port may expect no TLS"));
+        assert!(explain(&eof, "host").contains("its port may not use TLS"));
         assert!(of(CertificateError::UnknownIssuer.into()).contains("ssl.truststore.location"));
         assert!(of(CertificateError::NotValidForName.into()).contains("not for host"));
         assert!(

@@ -69,7 +69,7 @@ impl<C> Renewed<C> {
                 (last.config, last.unreadable) = (Ok(config), None);
             }
             Err(error) => {
-                tracing::warn!(%error, "could not read changed certificates: the old ones stay in use");
+                tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
                 last.unreadable = Some(error);
             }
         }

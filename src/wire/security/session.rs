@@ -123,12 +123,14 @@ impl Session {
             return Frame::Request;
         }
         match &state.user {
-            _ if state.exchange.is_some() => Frame::Forbidden(format!("API {key} was requested during a login")),
+            _ if state.exchange.is_some() => Frame::Forbidden(format!("API {key} was requested during authentication")),
             Some(LoggedIn { until: Some(until), .. }) if now > *until => {
-                Frame::Forbidden("its session has ended, and it did not log in again".to_owned())
+                Frame::Forbidden("its session expired without re-authentication".to_owned())
             }
             Some(_) => Frame::Request,
-            None => Frame::Forbidden(format!("API {key} was requested before a login: this listener requires one")),
+            None => {
+                Frame::Forbidden(format!("API {key} was requested before authentication, which this listener requires"))
+            }
         }
     }
 
@@ -213,7 +215,7 @@ impl Accounts for Known<'_> {
     }
 
     fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
-        let issuer = self.logins.issuer.as_ref().ok_or("the listener has no issuer of tokens")?;
+        let issuer = self.logins.issuer.as_ref().ok_or("the listener has no token issuer")?;
         issuer.check(token, now)
     }
 

@@ -182,10 +182,10 @@ fn from_pem(text: &str, passwords: Passwords<'_>, purpose: Purpose) -> Result<Co
 fn instead(label: &str) -> String {
     let hint = match label {
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "the CA returns a certificate for it",
-        "PKCS7" => "openssl pkcs7 -print_certs -in FILE -out NEW.pem converts it",
-        _ => "name the file with the certificate",
+        "PKCS7" => "convert it with openssl pkcs7 -print_certs -in FILE -out NEW.pem",
+        _ => "specify the certificate file",
     };
-    format!("it is a {label}, and no CERTIFICATE: {hint}")
+    format!("it is a {label}, not a CERTIFICATE: {hint}")
 }
 
 fn private_key(
@@ -203,7 +203,7 @@ fn private_key(
         "EC PRIVATE KEY" => PrivateKeyDer::Sec1(bytes.into()),
         "ENCRYPTED PRIVATE KEY" => PrivatePkcs8KeyDer::from(encrypted_key::pkcs8(&bytes, password()?)?).into(),
         "OPENSSH PRIVATE KEY" => {
-            return Err("its key is in the form of OpenSSH: ssh-keygen -p -m PKCS8 -f FILE converts it".to_owned());
+            return Err("its key is in OpenSSH format: convert it with ssh-keygen -p -m PKCS8 -f FILE".to_owned());
         }
         _ => PrivatePkcs8KeyDer::from(bytes).into(),
     })
@@ -224,10 +224,10 @@ fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: Purpose) -> Result<
     let unknown = || match bytes {
         [] => "it is empty".to_owned(),
         [0xCE, 0xCE, 0xCE, 0xCE, ..] => {
-            "it is a JCEKS store: keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12 converts it"
+            "it is a JCEKS store: convert it with keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12"
                 .to_owned()
         }
-        _ => "it is neither PEM nor DER nor PKCS12 nor JKS".to_owned(),
+        _ => "it is not in PEM, DER, PKCS12 or JKS format".to_owned(),
     };
     let mut content = Content::default();
     let mut rest = bytes;
@@ -246,7 +246,8 @@ fn from_der(bytes: &[u8], passwords: Passwords<'_>, purpose: Purpose) -> Result<
             (Some(&INTEGER), Some(&INTEGER)) => "RSA PRIVATE KEY",
             (Some(&OBJECT_ID), _) => {
                 return Err(
-                    "it is PKCS7: openssl pkcs7 -print_certs -inform DER -in FILE -out NEW.pem converts it".to_owned()
+                    "it is PKCS7: convert it with openssl pkcs7 -print_certs -inform DER -in FILE -out NEW.pem"
+                        .to_owned(),
                 );
             }
             _ => return Err(unknown()),
@@ -270,7 +271,7 @@ mod tests {
         let inline = Source::Inline("ssl.keystore.key", Secret::new("hush"));
         assert_eq!(
             trusted(&inline, None).unwrap_err().to_string(),
-            "ssl.keystore.key: it is neither PEM nor DER nor PKCS12 nor JKS"
+            "ssl.keystore.key: it is not in PEM, DER, PKCS12 or JKS format"
         );
         let file = Source::File("ssl.ca.location", "/no/such/file".to_owned());
         assert!(trusted(&file, None).unwrap_err().to_string().starts_with("ssl.ca.location is /no/such/file: "));

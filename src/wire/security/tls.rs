@@ -150,7 +150,7 @@ impl TlsSettings {
         if provider.cipher_suites.is_empty() {
             let known = SUITES.map(|(java, _)| java).join(", ");
             let suites = self.suites.join(",");
-            return Err(SetupError(format!("ssl.cipher.suites is {suites}: it must have at least one of {known}")));
+            return Err(SetupError(format!("ssl.cipher.suites is {suites}: it must include at least one of {known}")));
         }
         Ok(Arc::new(provider))
     }
@@ -191,7 +191,7 @@ impl TlsSettings {
         let versions: Vec<_> = known.into_iter().filter(|(name, _)| has(name)).map(|(_, version)| version).collect();
         if versions.is_empty() {
             let given = self.versions.join(",");
-            return Err(SetupError(format!("ssl.enabled.protocols is {given}: it must have TLSv1.2 or TLSv1.3")));
+            return Err(SetupError(format!("ssl.enabled.protocols is {given}: it must include TLSv1.2 or TLSv1.3")));
         }
         Ok(versions)
     }
@@ -270,8 +270,8 @@ pub(super) fn system() -> Result<&'static [CertificateDer<'static>], SetupError>
     static SYSTEM: OnceLock<Vec<CertificateDer<'static>>> = OnceLock::new();
     let certificates = SYSTEM.get_or_init(|| rustls_native_certs::load_native_certs().certs);
     if certificates.is_empty() {
-        let sentence = "this system has no trusted certificates (Debian: the package ca-certificates): install them, or \
-                        name a file with ssl.truststore.location";
+        let sentence = "this system has no trusted certificates (Debian: the package ca-certificates): install them, \
+                        or specify a CA file with ssl.truststore.location";
         return Err(SetupError(sentence.to_owned()));
     }
     Ok(certificates)

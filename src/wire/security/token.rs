@@ -157,7 +157,7 @@ impl TokenSource for Endpoint {
                     response.map_err(temporary)?
                 }
                 () = clock.sleep(self.timeout) => {
-                    return Err(temporary(format!("{} did not answer in {:?}", self.url.host, self.timeout)));
+                    return Err(temporary(format!("{} did not respond within {:?}", self.url.host, self.timeout)));
                 }
             };
             token_of(&self.url.host, &response, clock.now())
@@ -171,11 +171,11 @@ pub fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result
     if !matches!(response.status, 200 | 201) {
         let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
         let reason = word("error").unwrap_or_default() + &word("error_description").unwrap_or_default();
-        let sentence = format!("the token endpoint at {host} answered {}{reason}", response.status);
+        let sentence = format!("the token endpoint at {host} returned {}{reason}", response.status);
         return Err(TokenError { sentence, retriable: is_temporary(response.status) });
     }
     let token = body.get("access_token").and_then(Value::as_str).filter(|token| !token.is_empty());
-    let token = token.ok_or_else(|| TokenError::lasting(format!("the answer of {host} has no access_token")))?;
+    let token = token.ok_or_else(|| TokenError::lasting(format!("the response from {host} has no access_token")))?;
     let lifetime = body.get("expires_in").and_then(Value::as_f64);
     Ok(Token::new(token, lifetime.map(|seconds| now + (seconds * 1000.0) as Timestamp)))
 }
@@ -262,7 +262,7 @@ mod tests {
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
         assert_eq!((token.value.reveal(), token.expires), ("t", Some(61_000)));
         let refused = answer(401, r#"{"error": "invalid_client", "error_description": "who"}"#).unwrap_err();
-        assert_eq!(refused.sentence, "the token endpoint at idp answered 401: invalid_client: who");
+        assert_eq!(refused.sentence, "the token endpoint at idp returned 401: invalid_client: who");
         assert!(!refused.retriable);
         assert!(answer(200, "{}").unwrap_err().sentence.contains("no access_token"));
     }

@@ -135,7 +135,7 @@ def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> N
         one, other = (node for node in IDS if node != controller)
         if fault == "link":
             with site.network.cut(links(one, controller)):
-                site.until_all_name(controller, "voter-silent", 200, f"no answer from voter {one}")
+                site.until_all_name(controller, "voter-silent", 200, f"no response from voter {one}")
                 site.until_all_name(one, "no-quorum", 503, "contact")
         elif fault == "node":
             with site.network.cut(links(controller, one, other)):
@@ -155,7 +155,7 @@ def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> N
                 site.until_all_name(one, "disk-full", 503, "is full")
         elif fault == "voter":
             site.kill(one)
-            site.until_all_name(controller, "voter-silent", 200, f"no answer from voter {one}")
+            site.until_all_name(controller, "voter-silent", 200, f"no response from voter {one}")
             assert f'strandline_quorum_voter_silence_seconds{{voter="{one}"}}' in site.ask(controller, "/metrics")[1]
             site.start(one)
         else:

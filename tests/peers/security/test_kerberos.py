@@ -180,7 +180,7 @@ def test_missing_credentials_are_named(secure_strandline: SecureBroker, realm: R
     at = secure_strandline.at("KERBEROS")
     assert "there is no Kerberos ticket" in refusal(at)
     refused = refusal(at, sasl_kerberos_keytab=realm.keytab("alice"), sasl_kerberos_principal="stranger")
-    assert "alice.keytab has no valid key of stranger" in refused
+    assert "alice.keytab has no valid key for stranger" in refused
     for path, problem in [(tmp_path / "none", "No such file"), (Path(__file__), "the file is not a keytab")]:
         with pytest.raises(sl.KafkaError, match=f"sasl.kerberos.keytab is {path}: {problem}"):
             sl.connect(at, **SASL, sasl_kerberos_keytab=path)
@@ -268,7 +268,7 @@ def test_a_principal_that_the_keytab_lacks_is_named_at_the_start(realm: Realm, t
         ready = node.stdout.readline()
         node.kill()
         assert ready.startswith("strandline is ready")
-        assert "gives no key of kafka/other" in node.stderr.read()
+        assert "has no key for kafka/other" in node.stderr.read()
 
 
 def test_a_node_joins_by_its_host_name(realm: Realm, tmp_path: Path) -> None:

@@ -123,7 +123,7 @@ def test_a_session_with_an_end_is_renewed_on_the_same_connection(kafka: SecureBr
 def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
     trusted = {"ssl_ca_location": kafka.keys.pem("server")}
     cases = {
-        "does not answer in TLS|may expect no TLS": ("PLAINTEXT", {"security_protocol": "SSL", **trusted}),
+        "did not respond with TLS|may not use TLS": ("PLAINTEXT", {"security_protocol": "SSL", **trusted}),
         "CA that is not trusted": (
             "SSL",
             {"security_protocol": "SSL", "ssl_ca_location": kafka.keys.pem("other")},
@@ -136,7 +136,7 @@ def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
             "SHORT",
             {"security_protocol": "SASL_PLAINTEXT", **login("SCRAM-SHA-256")},
         ),
-        "has no authentication": ("PLAINTEXT", {"security_protocol": "SASL_PLAINTEXT", **login()}),
+        "does not use authentication": ("PLAINTEXT", {"security_protocol": "SASL_PLAINTEXT", **login()}),
     }
     for expected, (listener, security) in cases.items():
         error = refused(kafka, listener, **security)

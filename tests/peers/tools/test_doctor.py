@@ -89,4 +89,4 @@ def test_an_advertised_address_that_this_host_cannot_reach(tmp_path: Path) -> No
         broker.stop()
     assert code == 1
     assert [row[1] for row in found if row[0] == "problem"] == ["advertised-unreachable"], found
-    assert "advertises ADDRESS, which this host cannot reach (nothing listens on this port)" in found[0][2]
+    assert "advertises ADDRESS, which this host cannot reach (nothing is listening on this port)" in found[0][2]

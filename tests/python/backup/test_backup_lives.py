@@ -68,7 +68,7 @@ def test_a_table_is_cut_at_a_time_whose_records_are_gone(
         tier(origin)
     snapshot(origin, tmp_path / "backup", through_protocol)
     notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
-    assert "topic t may lack records of that time" in notes
+    assert "topic t may be missing records from that time" in notes
     with sl.Cluster(tmp_path / "new", **settings(store)) as restored:
         tier(restored)
         assert (records(restored), rows(restored)) == ([], early)
@@ -267,7 +267,7 @@ def test_compaction_under_an_earlier_policy_is_named(origin: sl.Cluster, tmp_pat
     origin.admin().alter_configs(topic="t", set={"cleanup.policy": "delete"})
     snapshot(origin, tmp_path / "backup", through_protocol=True)
     notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
-    assert "topic t may lack records of that time: compaction" in notes
+    assert "topic t may be missing records from that time: compaction" in notes
     assert "topic whole" not in notes
 
 

@@ -114,7 +114,7 @@ def test_what_has_expired_is_named(tmp_path: Path) -> None:
             producer.send(name, "old", key="k", timestamp=old).result()
         cluster.snapshot(tmp_path / "backup")
     notes = run("restore", tmp_path / "backup", tmp_path / "data").stderr
-    assert re.findall(r"topic (\w+) has records that are older", notes) == ["short"]
+    assert re.findall(r"topic (\w+) has records older", notes) == ["short"]
     with sl.Cluster(**settings(tmp_path / "store")) as cluster:
         cluster.create_topic("tiered", config=TIERED)
         with cluster.producer() as producer:
@@ -126,7 +126,7 @@ def test_what_has_expired_is_named(tmp_path: Path) -> None:
     newest.write_text(newest.read_text().replace(str(3 * DAY), str(DAY)))
     with sl.Cluster(**settings(tmp_path / "store")) as cluster:
         notes = run("topics", "restore", "--store", tmp_path / "store", "-b", cluster.bootstrap_servers).stderr
-    assert "topic tiered has records that are older" in notes
+    assert "topic tiered has records older" in notes
 
 
 def test_groups_whose_offsets_have_expired_are_named(tmp_path: Path) -> None:

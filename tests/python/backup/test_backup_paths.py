@@ -31,7 +31,7 @@ def test_a_replaced_snapshot_keeps_its_link_and_its_permissions(
 ) -> None:
     link, real = tmp_path / f"link{suffix}", tmp_path / "volume" / f"real{suffix}"
     link.symlink_to(real.relative_to(tmp_path))
-    with pytest.raises(sl.errors.KafkaStorageError, match="whose folder does not exist"):
+    with pytest.raises(sl.errors.KafkaStorageError, match="whose directory does not exist"):
         cluster.snapshot(link)
     real.parent.mkdir()
     cluster.snapshot(link)

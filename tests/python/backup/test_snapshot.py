@@ -101,7 +101,7 @@ def test_a_damaged_snapshot_is_refused(original: sl.Cluster, tmp_path: Path) -> 
     with pytest.raises(sl.errors.KafkaStorageError, match=f"{segment}: it has {len(whole) - 1} bytes"):
         sl.Cluster(from_snapshot=path)
     packed.write_bytes(packed.read_bytes()[:-100])
-    with pytest.raises(sl.errors.KafkaStorageError, match="cut off"):
+    with pytest.raises(sl.errors.KafkaStorageError, match="truncated"):
         sl.Cluster(from_snapshot=packed)
     (path / "snapshot.json").unlink()
     assert "not a complete snapshot" in verify(path).stderr
@@ -222,9 +222,9 @@ def test_a_snapshot_of_any_cluster_has_its_quotas_and_users(tmp_path: Path) -> N
         cluster.create_topic("orders")
         cluster.admin().alter_quotas(user="app", set={"producer_byte_rate": 1000})
         cluster.admin().set_password("app", "secret")
-        with pytest.warns(UserWarning, match="the snapshot lacks the passwords of app"):
+        with pytest.warns(UserWarning, match="the snapshot does not include the passwords of app"):
             client.snapshot(tmp_path / "copy")
-    with pytest.warns(UserWarning, match="the snapshot lacks the passwords of app"):
+    with pytest.warns(UserWarning, match="the snapshot does not include the passwords of app"):
         copy = sl.Cluster(from_snapshot=tmp_path / "copy")
     with copy:
         [quota] = copy.admin().describe_quotas()

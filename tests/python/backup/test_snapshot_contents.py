@@ -122,7 +122,7 @@ def test_a_restore_names_the_topics_that_compaction_has_changed_since(origin: sl
     run("snapshot", tmp_path / "fetched", "-b", origin.bootstrap_servers)
     for kind in ("own", "fetched"):
         notes = run("restore", tmp_path / kind, tmp_path / f"{kind}-data", "--as-of", iso(moments[0])).stderr
-        assert "topic changed may lack records of that time: compaction" in notes
+        assert "topic changed may be missing records from that time: compaction" in notes
         assert "topic whole" not in notes
 
 

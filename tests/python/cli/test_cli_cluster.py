@@ -88,7 +88,7 @@ def test_a_cut_link_is_named_and_an_internal_topic_has_one_row() -> None:
         one, other = {0, 1, 2} - {controller}
         cluster.network.partition({one}, {other})
         until("both ends report it", lambda: len(cut_links()) == 2)
-        assert any(f"Broker {one} has had no answer from broker {other}" in text for text in cut_links())
+        assert any(f"Broker {one} has had no response from broker {other}" in text for text in cut_links())
         cluster.network.heal()
         until("the link works", lambda: not cut_links())
 

@@ -279,7 +279,7 @@ def test_a_console_only_reads_unless_changes_are_switched_on(page: Page, topic: 
     origin = page.url.rstrip("/")
     for url, body in ((configs, b'{"name": "retention.ms", "value": "1"}'), (control, b'{"kill": 0}')):
         status, text = fetch(url, body, Origin=origin)
-        assert (status, "only reads" in text) == (403, True), text
+        assert (status, "read-only" in text) == (403, True), text
     page.open(f"#/topics/{topic.name}/configs")
     page.see("retention.ms")
     assert not page.browser.find_elements(By.CSS_SELECTOR, "form.edit")

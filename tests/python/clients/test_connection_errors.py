@@ -70,9 +70,9 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
             r"set security\.protocol to SASL_PLAINTEXT",
         ),
         ("login", {**WRONG, "sasl_password": "guess"}, "login at .* as app by PLAIN"),
-        ("open", {**WRONG, "sasl_password": "secret"}, "this listener has no authentication"),
+        ("open", {**WRONG, "sasl_password": "secret"}, "this listener does not use authentication"),
         ("tls", {}, r"security\.protocol to SSL or SASL_SSL"),
-        ("open", {"security_protocol": "SSL"}, r"may expect no TLS|trusted certificates"),
+        ("open", {"security_protocol": "SSL"}, r"may not use TLS|trusted certificates"),
         ("web", {}, "is an HTTP server, not a Kafka broker"),
     ],
 )

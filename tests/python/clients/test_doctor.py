@@ -95,7 +95,7 @@ def test_a_consumer_that_receives_nothing_logs_the_reason(caplog: pytest.LogCapt
         for consumer in (late, reader):
             assert [message.value for message in consumer.poll(timeout=20)] == [b"new"]
     [text] = [record.getMessage() for record in caplog.records]
-    assert "began after the last record of t-0" in text
+    assert "started after the last record of t-0" in text
 
 
 def test_a_diagnosis_is_shown_as_lines_and_as_a_table() -> None:

@@ -36,7 +36,7 @@ def test_a_snapshot_leaves_it_out(tmp_path: Path, is_created_again: bool) -> Non
         if is_created_again:
             cluster.create_topic("scratch")
         held.end()
-        assert "scratch was deleted meanwhile" in job.result().stdout + job.result().stderr
+        assert "scratch was deleted during the snapshot" in job.result().stdout + job.result().stderr
     backup = sl.open_log(tmp_path / "backup")
     counts = {name: backup.topic(name).scan().count() for name in backup.topics()}
     assert counts == ({"orders": 1, "scratch": 0} if is_created_again else {"orders": 1})

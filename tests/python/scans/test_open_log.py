@@ -129,9 +129,9 @@ def test_an_unreadable_data_dir_is_reported(
 ) -> None:
     with pytest.raises(FileNotFoundError, match="nowhere"):
         sl.open_log(tmp_path / "nowhere")
-    with pytest.raises(ValueError, match=r"is not a data dir: it has neither a meta\.properties"):
+    with pytest.raises(ValueError, match=r"is not a data directory: it contains neither meta\.properties"):
         sl.open_log(tmp_path)
-    with pytest.raises(ValueError, match="it is the folder of a partition"):
+    with pytest.raises(ValueError, match="it is a partition directory"):
         sl.open_log(stopped[0] / "flights-0")
     with pytest.raises(sl.errors.KafkaStorageError, match=f"in use by the broker of process {os.getpid()},"):
         sl.open_log(cluster.data_dir)

@@ -91,7 +91,7 @@ def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject,
     expected = r"field count is 7\.5: it must be (null or )?(long|int64|integer)"
     with pytest.raises(ValueError, match=expected):
         topic.producer.send(topic.topic, {"item": "tea", "count": 7.5}, **options)
-    with pytest.raises(ValueError, match=r"field note is \"hot\", and \w+ has no such field"):
+    with pytest.raises(ValueError, match=r"field note is \"hot\", but \w+ has no such field"):
         topic.producer.send(topic.topic, {"item": "tea", "note": "hot"}, **options)
     rows = [{"item": "tea", "count": 5}, {"item": "tea", "count": 7.5}]
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]

@@ -127,7 +127,7 @@ def test_a_pipeline_names_its_own_argument(new: New, cell: Any, error: type[Exce
 
 def test_the_declaration_for_protobuf_takes_decimals_and_dates(topic: Subject) -> None:
     rows = [{"price": Decimal("9.99"), "day": dt.date(2026, 1, 1)}]
-    with pytest.raises(ValueError, match="which Protobuf does not have") as refusal:
+    with pytest.raises(ValueError, match="which Protobuf does not support") as refusal:
         topic.producer.send_table(topic.topic, rows, value_format="protobuf")
     topic.producer.send_table(topic.topic, rows, value_format="protobuf", schema=pasted(refusal.value))
     assert topic.rows() == [{"price": "9.99", "day": dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)}]

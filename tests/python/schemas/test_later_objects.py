@@ -273,7 +273,7 @@ def test_values_of_any_type_that_another_topic_gets_as_text_warn(new: Callable[[
 
 @pytest.mark.parametrize("own", [DAY, b"a"])
 def test_text_among_the_values_of_a_marked_property_warns(topic: Subject, own: object) -> None:
-    with pytest.warns(UserWarning, match="the column has text, and the schema has"):
+    with pytest.warns(UserWarning, match="the column has text, but the schema has"):
         send(topic, "json-schema", [own], [own, "cafe"])
 
 

@@ -320,7 +320,7 @@ def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> No
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 def test_bytes_that_become_digits_beside_texts_warn(topic: Subject, form: str) -> None:
-    with pytest.warns(UserWarning, match="field x has bytes beside other kinds") as warned:
+    with pytest.warns(UserWarning, match="field x mixes bytes with other types") as warned:
         sent(topic, form, [{"x": "a"}], [{"x": b"a"}, {"x": "a"}])
     assert ([row["x"] for row in topic.rows()], len(warned)) == (["a", "61", "a"], 1)
 

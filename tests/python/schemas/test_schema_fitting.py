@@ -105,7 +105,7 @@ def test_a_new_protobuf_version_keeps_everything(topic: Subject) -> None:
         message Row { State state = 1; int32 id = 2; To to = 3; oneof paid { float cash = 4; string card = 5; } }"""
     topic.register(text, "PROTOBUF", references=[{"name": "state.proto", "subject": "state.proto", "version": 1}])
     errors = send(topic, "protobuf", id=[1, 2**31, 3], cash=[0.5, None, 1.0], card=[None, None, "visa"])
-    assert ("it must be int32" in errors[0], "of the same oneof" in errors[1]) == (True, True)
+    assert ("it must be int32" in errors[0], "in the same oneof" in errors[1]) == (True, True)
     assert topic.latest()["version"] == 1
     assert send(topic, "protobuf", state=["NEW"], to=[{"city": "Oslo", "floor": 2}], added=[1]) == []
     assert topic.rows(columns=["id", "cash", "to", "added"]) == [
@@ -172,7 +172,7 @@ def test_a_frame_that_may_be_several_messages_is_refused(topic: Subject) -> None
 )
 def test_the_strings_of_a_json_schema_keep_their_meaning(topic: Subject, first: Any, then: Any) -> None:
     assert send(topic, "json-schema", x=[first]) == []
-    with pytest.raises(ValueError, match=r"x: the column has \w+, and the schema has"):
+    with pytest.raises(ValueError, match=r"x: the column has \w+, but the schema has"):
         send(topic, "json-schema", x=[then])
     assert (topic.rows(), topic.latest()["version"]) == ([{"x": first}], 1)
 

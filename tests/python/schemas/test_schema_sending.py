@@ -172,7 +172,7 @@ def test_a_frame_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegist
         assert registry.get_versions("as-protobuf-value") == [1]
         assert send(frame.select("id", more=pl.lit(True)))[-1] == {"id": "-2", "more": True}
         assert registry.get_versions("as-protobuf-value") == [1, 2]
-        with pytest.raises(ValueError, match=r"column \"price\" is .*, and its field is double"):
+        with pytest.raises(ValueError, match=r"column \"price\" is .*, but its field is double"):
             send(pl.DataFrame({"price": ["much"]}))
         with pytest.raises(ValueError, match="cast it to text or a number"):
             send(pl.DataFrame({"cost": [decimal.Decimal("1.5")]}))

@@ -127,14 +127,14 @@ def test_a_store_of_java_is_read(made: Path, mutual: sl.Cluster, needs: Callable
 REFUSED = {
     "rsa:1024": (
         "req -x509 -newkey rsa:1024 -nodes -subj /CN=a -keyout r.key -out r.pem",
-        "RSA key has 1024 bits: make one",
+        "RSA key has 1024 bits: generate one",
     ),
     "secp521r1": (
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:secp521r1 -nodes -subj /CN=a -keyout r.key -out r.pem",
         "curve secp521r1.*prime256v1",
     ),
-    "ed448": ("req -x509 -newkey ed448 -nodes -subj /CN=a -keyout r.key -out r.pem", "kind Ed448.*Ed25519"),
-    "another key": ("x509 -in app.pem -out r.pem", "its key belongs to none of its certificates"),
+    "ed448": ("req -x509 -newkey ed448 -nodes -subj /CN=a -keyout r.key -out r.pem", "type is Ed448.*Ed25519"),
+    "another key": ("x509 -in app.pem -out r.pem", "its key does not match any of its certificates"),
     "a request": ("req -in app.csr -out r.pem", "it is a CERTIFICATE REQUEST"),
 }
 

@@ -62,7 +62,7 @@ def test_a_token_has_the_permissions_of_its_owner(secure: sl.Cluster, mechanism:
         with pytest.raises(sl.errors.SaslAuthenticationFailedError) as refused:
             sl.Admin(**{**with_token(secure, token, mechanism), **wrong}).list_topics()
         assert token.hmac not in str(refused.value)
-    with pytest.raises(ValueError, match="log in by SCRAM"):
+    with pytest.raises(ValueError, match="require SCRAM"):
         sl.connect(**with_token(secure, token, "PLAIN"))
 
 

@@ -61,7 +61,7 @@ def test_errors_say_what_is_wrong(secure: sl.Cluster) -> None:
     assert "CA that is not trusted" in refused(sl.errors.TlsError, **untrusted)
     with sl.Cluster() as plain:
         config["bootstrap_servers"] = plain.bootstrap_servers
-        assert "may expect no TLS" in refused(sl.errors.TlsError, **config)
+        assert "may not use TLS" in refused(sl.errors.TlsError, **config)
 
 
 def test_a_client_without_tls_learns_that_the_port_has_it(secure: sl.Cluster) -> None:
@@ -128,7 +128,9 @@ def test_keys_are_checked_where_they_are_given(tmp_path: Path) -> None:
             sl.connect("localhost:9", **config)
         return str(error.value)
 
-    assert "Kerberos takes no password" in sentence(security_protocol="SASL_SSL", sasl_username="a", sasl_password="b")
+    assert "Kerberos does not use a password" in sentence(
+        security_protocol="SASL_SSL", sasl_username="a", sasl_password="b"
+    )
     plain = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN"}
     assert "sasl.username is not set" in sentence(**plain)
     assert "sasl.password is not set" in sentence(**plain, sasl_plain_username="a")

@@ -122,7 +122,7 @@ def test_an_idle_broker_learns_of_its_successor_when_it_stops(url: str, tmp_path
 
 
 def test_a_reader_of_a_missing_folder_says_so_and_creates_nothing(url: str, store: Path) -> None:
-    with pytest.raises(ValueError, match="its folder does not exist"):
+    with pytest.raises(ValueError, match="its directory does not exist"):
         sl.open_log(url)
     assert not store.exists()
 
@@ -134,7 +134,7 @@ def test_several_brokers_and_a_folder_with_other_files_are_refused(url: str, sto
         sl.Cluster(url, controller_quorum_voters="2@localhost:1", process_roles="broker")
     store.mkdir()
     (store / "notes.txt").write_text("mine")
-    with pytest.raises(KafkaStorageError, match="is not empty and is not a data dir"):
+    with pytest.raises(KafkaStorageError, match="is not empty and is not a data directory"):
         sl.Cluster(url)
     assert [file.name for file in store.iterdir()] == ["notes.txt"]
 

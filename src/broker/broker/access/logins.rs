@@ -66,7 +66,7 @@ impl Access {
                         Progress::Continue(message) | Progress::LoggedIn { message, .. } => {
                             Reply::Send(Frame::sized(message.into()))
                         }
-                        Progress::Refused { cause, .. } => Reply::Close(format!("the login was refused: {cause}")),
+                        Progress::Refused { cause, .. } => Reply::Close(format!("authentication failed: {cause}")),
                         Progress::NoHandshake => Reply::Close("a login began without a SaslHandshake".to_owned()),
                     }
                 }))
@@ -80,7 +80,7 @@ impl Access {
         match authorization::log_in(logins, header, self, self.node.clock.now()) {
             Ok(user) => Some(Principal::user(user)),
             Err(cause) => {
-                tracing::info!(cause, "an HTTP request was refused: its login failed");
+                tracing::info!(cause, "rejected an HTTP request: authentication failed");
                 self.node.socket_clock.sleep(logins.delay).await;
                 None
             }

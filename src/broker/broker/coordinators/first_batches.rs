@@ -180,7 +180,7 @@ impl Transactions {
         let response = match self.others.ask(leader, &request).await {
             Ok(response) => response,
             Err(reason) => {
-                tracing::debug!(leader, %reason, "the coordinator of a transaction did not answer");
+                tracing::debug!(leader, %reason, "the transaction coordinator did not respond");
                 return all(ErrorCode::NETWORK_EXCEPTION);
             }
         };

@@ -79,7 +79,7 @@ impl Markers {
                     tracing::warn!(%partition, %code, producer_id = producer.id, "a newer marker has already ended a transaction");
                     return;
                 }
-                code => tracing::debug!(%partition, %code, "could not write a marker: trying again"),
+                code => tracing::debug!(%partition, %code, "could not write a transaction marker: retrying"),
             }
             self.node.socket_clock.sleep(REST).await;
         }

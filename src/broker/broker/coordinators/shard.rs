@@ -202,7 +202,7 @@ impl<C: Coordinator> Shard<C> {
             None => batch_of(records.iter().map(encode), None, now),
         };
         let batch = batch.map_err(|error| {
-            tracing::error!(partition = %self.partition.id(), %error, "could not encode records of a coordinator");
+            tracing::error!(partition = %self.partition.id(), %error, "could not encode coordinator records");
             ErrorCode::UNKNOWN_SERVER_ERROR
         })?;
         let admission = Admission { origin: Origin::Coordinator, guard, transaction_version };
@@ -212,7 +212,7 @@ impl<C: Coordinator> Shard<C> {
             let code = error.code();
             // A producer may be fenced, or its transaction may have ended. The producer gets that error.
             if transactional.is_none() && !was_failing {
-                tracing::error!(partition = %self.partition.id(), %error, "could not write records of a coordinator");
+                tracing::error!(partition = %self.partition.id(), %error, "could not write coordinator records");
             }
             code
         })

@@ -306,7 +306,7 @@ impl ShareStates {
 
     async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response, ErrorCode> {
         self.others.ask(node, request).await.map_err(|reason| {
-            tracing::debug!(node, %reason, "a share coordinator did not answer");
+            tracing::debug!(node, %reason, "a share coordinator did not respond");
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         })
     }

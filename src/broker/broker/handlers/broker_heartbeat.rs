@@ -44,7 +44,7 @@ pub(super) async fn handle(
     };
     match answered {
         Ok(standing) if standing.may_stop => {
-            tracing::info!(broker = id, "a broker has handed over its partitions and stops");
+            tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
             active_controller.end_session(id);
             respond(standing)
         }

@@ -30,7 +30,11 @@ pub(super) async fn handle(
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
     if request.cluster_id != active_controller.node.cluster_id {
-        tracing::warn!(broker = request.broker_id, theirs = %request.cluster_id, "rejected a broker of another cluster");
+        tracing::warn!(
+            broker = request.broker_id,
+            theirs = %request.cluster_id,
+            "rejected a broker from another cluster"
+        );
         return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID);
     }
     let id = request.broker_id;

@@ -69,14 +69,14 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
                     (ErrorCode::NOT_CONTROLLER, _) => {}
                     (code, _) => return Reply::Close(format!("the controller refused a request: {code}")),
                 },
-                Err(reason) => tracing::debug!(%reason, "the controller did not answer a forwarded request"),
+                Err(reason) => tracing::debug!(%reason, "the controller did not respond to a forwarded request"),
             }
             broker.to_controller.rest().await;
         }
     };
     tokio::select! {
         reply = forwarding => reply,
-        () = broker.node.socket_clock.sleep(within) => Reply::Close("no controller answered within request.timeout.ms".into()),
+        () = broker.node.socket_clock.sleep(within) => Reply::Close("no controller responded within request.timeout.ms".into()),
         () = broker.node.shutdown.begun() => Reply::Close("the broker is stopping".to_owned()),
     }
 }

@@ -72,7 +72,7 @@ pub(super) async fn handle(
 ) -> Outcome<MetadataResponse> {
     let partitions: &Partitions = context.part();
     if partitions.node.disk_hangs.load(Ordering::Relaxed) {
-        return Outcome::Close("the disk hangs, so the metadata of this broker is outdated".to_owned());
+        return Outcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
     hold(partitions, context).await;
     let mut topics = match request.topics {

@@ -38,7 +38,7 @@ pub(super) async fn handle(
             ..Default::default()
         }),
         Progress::Refused { sentence, cause } => {
-            refused(ErrorCode::SASL_AUTHENTICATION_FAILED, sentence, format!("the login was refused: {cause}"))
+            refused(ErrorCode::SASL_AUTHENTICATION_FAILED, sentence, format!("authentication failed: {cause}"))
         }
         Progress::NoHandshake => {
             let sentence = "SaslAuthenticate request received without a SaslHandshake before it".to_owned();

@@ -36,6 +36,6 @@ pub(super) async fn handle(
         Err(HandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
     node.socket_clock.sleep(login.logins().delay).await;
-    let reason = format!("the login by {} was refused: {error_code}", request.mechanism);
+    let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);
     Outcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)
 }

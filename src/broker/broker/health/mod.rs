@@ -180,7 +180,9 @@ impl Health {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
             }
             let causes: BTreeSet<Str> = problems.into_iter().map(|problem| problem.cause).collect();
-            logged.difference(&causes).for_each(|cause| tracing::info!(cause = &**cause, "a problem has ended"));
+            logged
+                .difference(&causes)
+                .for_each(|cause| tracing::info!(cause = &**cause, "a health problem was resolved"));
             logged = causes;
         }
     }

@@ -119,12 +119,14 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
     let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
         Cause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
-            format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and the keys. {error}")
+            format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
+                     {error}")
         }),
         Cause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
         Cause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
             let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
-            format!("the metadata of node {id} is {age} s old, and lacks {lag} committed entries: check its disk and its log")
+            format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
+                     its log")
         }),
         Cause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
@@ -132,13 +134,16 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
         Cause::DiskFull => circumstances.is_full.then(|| {
             let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
             format!(
-                "the disk of node {id} is full, so it takes no records ({dir} has {free} bytes free, with a reserve of \
+                "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
             )
         }),
-        Cause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write of node {id} to {dir} hangs: check the disk")),
+        Cause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
         Cause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
-            format!("the certificate {} of node {id} has expired, so listener {} is refused: renew it", it.subject, it.listener)
+            format!(
+                "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
+                it.subject, it.listener
+            )
         }),
         Cause::NotServing => match circumstances.standing {
             Standing::Active => None,
@@ -152,15 +157,15 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
             let (all, names) = (facts.voters.len(), voters(silent.iter().map(|voter| voter.id)));
             Some(format!(
-                "controller {id} has had no answer from {names} for {least} s, so {} of {all} voters are left: start what is \
-                 down, or check the network",
+                "controller {id} has had no response from {names} for {least} s, so {} of {all} voters are left: \
+                 start the stopped nodes, or check the network",
                 all - silent.len()
             ))
         }
         // With old metadata, a node cannot know whether the leaders are still active.
         Cause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
-                format!("broker {id} has had no answer from broker {leader} for {} s", silence_ms / 1000)
+                format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
             };
             let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
             format!("{}, although both are active: check the network between them", links.join(", and "))
@@ -170,8 +175,8 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
         }),
         Cause::StrayFolders => (facts.stray_folders > 0).then(|| {
             format!(
-                "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these folders if \
-                 they are not needed",
+                "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these \
+                 directories if they are not needed",
                 facts.stray_folders
             )
         }),
@@ -184,7 +189,7 @@ fn describe(cause: Cause, facts: &NodeHealth, circumstances: &Circumstances) -> 
             format!("the certificate {} of node {id} expires in {left}: renew it", it.subject)
         }),
         Cause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
-            (Some(reason), _) => Some(format!("node {id} keeps its old certificates, and would not start again: {reason}")),
+            (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
             (None, Some(reason)) => Some(format!("node {id}: {reason}")),
             (None, None) => None,
         },
@@ -199,10 +204,11 @@ fn no_quorum(facts: &NodeHealth, max_age: i64) -> String {
     let (of_silent, of_reached) = (voters(silent.iter().map(|it| it.id)), voters(reached.iter().map(|it| it.id)));
     let advice = match (silent.is_empty(), reached.is_empty()) {
         (true, _) => "no controller sends it the metadata log. Check the logs of the voters".to_owned(),
-        (false, true) => format!("it gets no answer from {of_silent}. Start what is down, or check the network"),
+        (false, true) => format!("it gets no response from {of_silent}. Start the stopped nodes, or check the network"),
         (false, false) => {
             format!(
-                "it reaches {of_reached}, but gets no answer from {of_silent}. Start what is down, or check the network"
+                "it reaches {of_reached}, but gets no response from {of_silent}. Start the stopped nodes, or check \
+                 the network"
             )
         }
     };

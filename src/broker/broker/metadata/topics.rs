@@ -143,7 +143,7 @@ impl Broker {
                 return;
             }
             let names: Vec<&str> = waiting.iter().map(|topic| topic.name.as_str()).collect();
-            tracing::info!("topics {names:?} are created as soon as enough brokers run");
+            tracing::info!("topics {names:?} will be created when enough brokers are running");
             self.node.shutdown.spawn(async move {
                 let node = &to_controller.node;
                 while !waiting.is_empty() {
@@ -201,7 +201,7 @@ impl ToController {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
         let answered = self.ask(&request, refused).await;
-        let response = answered.map_err(|code| Refusal::new(code, "no controller answered"))?;
+        let response = answered.map_err(|code| Refusal::new(code, "no controller responded"))?;
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
                 self.until_known(&topic.name).await;

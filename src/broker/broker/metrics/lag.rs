@@ -257,7 +257,7 @@ impl LagFinder<'_> {
     async fn ask_leader<R: Request>(&self, leader: NodeId, request: R) -> Option<R::Response> {
         tokio::select! {
             answer = self.others.ask(leader, &request) => {
-                answer.inspect_err(|error| tracing::debug!(leader, %error, "could not find the lag of groups")).ok()
+                answer.inspect_err(|error| tracing::debug!(leader, %error, "could not compute consumer group lag")).ok()
             }
             () = self.partitions.node.socket_clock.sleep(PATIENCE) => None,
         }

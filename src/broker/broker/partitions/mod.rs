@@ -212,7 +212,7 @@ impl Partitions {
             })
         });
         if let Some(Err(error)) = looking.await {
-            tracing::error!(%error, "could not set aside folders that are not partitions of this cluster");
+            tracing::error!(%error, "could not set aside directories that are not partitions of this cluster");
         }
     }
 

@@ -58,7 +58,7 @@ impl OtherBrokers {
     /// Connects with the certificates and keys of changed configs from now on.
     pub(crate) fn follow(&self, values: &Values) {
         if let Err(error) = nodes::follow(&self.connector.security, values) {
-            tracing::warn!(%error, "could not read changed certificates: the old ones stay in use");
+            tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
         }
     }
 

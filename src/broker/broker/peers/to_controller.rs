@@ -179,7 +179,7 @@ impl ToController {
                 match answer {
                     Ok(response) if !is_refused(&response) => return response,
                     Ok(_) => {}
-                    Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not answer"),
+                    Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not respond"),
                 }
                 self.rest().await;
             }

@@ -85,11 +85,7 @@ impl Content {
                         Ok(None) => {}
                         // The other records still apply.
                         Err(problem) => {
-                            tracing::warn!(
-                                offset = record.offset,
-                                problem,
-                                "skipped a record of _schemas that cannot be read"
-                            );
+                            tracing::warn!(offset = record.offset, problem, "skipped an unreadable record in _schemas");
                         }
                     }
                 }

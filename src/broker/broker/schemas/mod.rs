@@ -181,10 +181,10 @@ impl SchemaRegistry {
                         Ok(_) => {}
                         // The leader may have deleted it: a second attempt would report that it does not exist.
                         Err(reason) if is_deletion(operation) => {
-                            let sentence = format!("the leader of _schemas did not answer: {reason}");
+                            let sentence = format!("the leader of _schemas did not respond: {reason}");
                             return Err(Problem::new(50003, sentence));
                         }
-                        Err(reason) => tracing::debug!(%reason, "the leader of _schemas did not answer"),
+                        Err(reason) => tracing::debug!(%reason, "the leader of _schemas did not respond"),
                     }
                 }
             }

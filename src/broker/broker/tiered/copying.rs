@@ -221,9 +221,9 @@ impl RemoteSegments {
                 let TopicPartition { topic, partition: index } = partition.id();
                 tracing::error!(
                     partition = %partition.id(),
-                    "the object store lacks the offsets {} to {}, which have left this disk, so no segment is uploaded or \
-                     deleted: mount the volume of the store, or correct object.store.url. If they are lost for good, run \
-                     `strandline topics delete-records {topic} --partition {index} --before {}`",
+                    "the object store lacks the offsets {} to {}, which are no longer on this disk, so no segment is \
+                     uploaded or deleted: mount the store's volume, or correct object.store.url. If they are \
+                     permanently lost, run `strandline topics delete-records {topic} --partition {index} --before {}`",
                     lacking.start,
                     lacking.end - 1,
                     lacking.end
@@ -239,8 +239,9 @@ impl RemoteSegments {
             if task == Task::Load && !manager.check(&local) {
                 tracing::error!(
                     partition = %partition.id(),
-                    "the object store has other records than this log, because the data dir is a copy whose original has gone \
-                     on: no segment is uploaded or deleted. Take a snapshot of this cluster, and restore it"
+                    "the object store has diverged from this log, because the data directory is a copy and the \
+                     original kept writing: no segment is uploaded or deleted. Take a snapshot of this cluster, and \
+                     restore it"
                 );
             }
             self.apply(partition, &manager, local.tiering.is_some());
@@ -267,7 +268,11 @@ impl RemoteSegments {
         match self.states.get(partition, enough).await {
             Ok(state) => partition.with_log(|log| log.set_copied_to(state.end().unwrap_or(0))),
             Err(error) => {
-                tracing::warn!(partition = %partition.id(), %error, "could not read from the object store what is copied");
+                tracing::warn!(
+                    partition = %partition.id(),
+                    %error,
+                    "could not read the list of uploaded segments from the object store"
+                );
             }
         }
     }

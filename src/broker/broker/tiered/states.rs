@@ -122,8 +122,9 @@ impl States {
             && self.files.inherited(name, &origin, false).await?.reach() == 0
         {
             return Err(StoreError::Behind(format!(
-                "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the volume of the store, \
-                 or correct object.store.url. If they are lost for good, delete the topic's config remote.log.restore.from",
+                "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the store's \
+                 volume, or correct object.store.url. If they are permanently lost, delete the topic's config \
+                 remote.log.restore.from",
                 self.files.url(),
                 origin.folder,
                 name.partition

@@ -103,7 +103,7 @@ fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file()
         site.faulty.set(|_, _| Fate::Works);
         let chunk = site.names("chunks").remove(0);
         site.put(&chunk, b"other bytes");
-        assert!(failure().to_string().contains(&format!("{chunk} of log has a wrong CRC")));
+        assert!(failure().to_string().contains(&format!("{chunk} of log failed its CRC check")));
         site.delete(&chunk);
         assert!(failure().to_string().contains(&format!("{chunk} of log is missing")));
         assert_eq!(failure().kind(), io::ErrorKind::Other);
@@ -120,7 +120,7 @@ fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
             "the object before journal/0000000001-0000000002",
         ),
         (|site| site.delete(FIRST_CHECKPOINT), "the object before journal/0000000001-0000000001"),
-        (|site| site.put(FIRST_CHECKPOINT, b"SLBJ and other bytes"), "0000000000.checkpoint has a wrong CRC"),
+        (|site| site.put(FIRST_CHECKPOINT, b"SLBJ and other bytes"), "0000000000.checkpoint failed its CRC check"),
         (|site| site.names("journal").iter().for_each(|name| site.delete(name)), "but no checkpoint"),
     ];
     for (damage, expected) in damages {
@@ -190,7 +190,7 @@ fn a_reader_says_so_if_a_start_may_drop_the_last_round() {
     let writes = count(&site, "put");
     let (read, _) = in_fast_time(&mut site, |site| Bucket::read(site.options.clone()));
     let (bucket, note) = read.unwrap().unwrap();
-    assert!(note.unwrap().starts_with("a broker on host web-2 began to take over"));
+    assert!(note.unwrap().starts_with("a broker on host web-2 started a takeover"));
     assert_eq!(content(bucket.as_ref(), "log").unwrap().unwrap(), b"first");
     assert_eq!(writes.load(Relaxed), 0);
 }

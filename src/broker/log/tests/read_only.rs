@@ -212,11 +212,11 @@ fn a_folder_that_is_not_a_data_dir_is_reported() {
     let open = |path: &str| ReadOnlyDir::open(Arc::new(fs.clone()), Path::new(path));
     assert!(matches!(open("/nowhere"), Err(StorageError::Io { .. })));
     fs.create_dir_all(Path::new("/photos")).unwrap();
-    assert!(open("/photos").unwrap_err().to_string().contains("neither a meta.properties nor a folder of a partition"));
+    assert!(open("/photos").unwrap_err().to_string().contains("neither meta.properties nor a partition directory"));
     fs.create_dir_all(Path::new("/data/flights-0")).unwrap();
     fs.open(Path::new("/data/flights-0/00000000000000000000.log"), OpenMode::Create).unwrap();
     let error = open("/data/flights-0").unwrap_err().to_string();
-    assert!(error.contains("it is the folder of a partition: name the folder above it"), "{error}");
+    assert!(error.contains("it is a partition directory: specify its parent directory"), "{error}");
     assert!(open("/data").unwrap().open_topic("flights").unwrap()[&0].report.is_clean());
     assert!(open("/data").unwrap().open_topic("trains").unwrap().is_empty());
 }

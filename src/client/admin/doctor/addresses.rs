@@ -30,7 +30,7 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
             ),
             _ => (Code::NoMetadata, "check its log"),
         };
-        report.problem(code, format!("{} does not describe the cluster ({error}): {advice}.", reached.address()));
+        report.problem(code, format!("{} did not return cluster metadata ({error}): {advice}.", reached.address()));
         return false;
     }
     advertised(facts, reached, report);
@@ -53,12 +53,12 @@ fn bootstrap(tried: &Tried, failure: &Failure) -> (Code, String) {
 fn explained(tried: &Tried, failure: &Failure) -> (String, &'static str) {
     match failure {
         Failure::Unresolved => {
-            (format!("this host cannot resolve the name {}", tried.host), "; check its spelling, and DNS")
+            (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
         }
         Failure::Refused => {
-            ("nothing listens on this port".to_owned(), "; check the port, and whether the broker is running")
+            ("nothing is listening on this port".to_owned(), "; check the port, and whether the broker is running")
         }
-        Failure::Silent(Stage::Connecting) => ("it does not answer".to_owned(), "; check the address and firewalls"),
+        Failure::Silent(Stage::Connecting) => ("it does not respond".to_owned(), "; check the address and firewalls"),
         Failure::Silent(stage) => (stage.silence().to_owned(), ""),
         Failure::Tls(cause) | Failure::Other(cause) => (cause.to_string(), ""),
         Failure::Login(error) => (error.clone(), ""),
@@ -93,8 +93,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
             report.problem(
                 Code::AdvertisedUnreachable,
                 format!(
-                    "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set advertised.listeners \
-                     of the broker to an address that its clients can reach{example}.",
+                    "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set \
+                     advertised.listeners on the broker to an address that its clients can reach{example}.",
                     tried.address()
                 ),
             );
@@ -106,8 +106,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
             report.problem(
                 Code::AdvertisedUnreachable,
                 format!(
-                    "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners of \
-                     each broker to an address that its clients can reach.",
+                    "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners \
+                     on each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(facts.brokers.len(), "broker"),
                     some(each),
@@ -118,8 +118,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
     if failed.is_empty() && !facts.brokers.is_empty() {
         let addresses = some(facts.brokers.iter().map(|(_, tried)| tried.address()));
         let text = match facts.brokers.len() {
-            1 => format!("The broker answers at its advertised address, {addresses}."),
-            many => format!("All {many} brokers answer at their advertised addresses: {addresses}."),
+            1 => format!("The broker is reachable at its advertised address, {addresses}."),
+            many => format!("All {many} brokers are reachable at their advertised addresses: {addresses}."),
         };
         report.fine(Code::Reachable, text);
     }
@@ -145,7 +145,7 @@ mod tests {
         let text = found(&bootstrap_only(Failure::Unresolved), Code::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
         let text = found(&bootstrap_only(Failure::Refused), Code::BootstrapUnreachable);
-        assert!(text.contains("nothing listens on this port"), "{text}");
+        assert!(text.contains("nothing is listening on this port"), "{text}");
         let text = found(&bootstrap_only(Failure::Silent(Stage::Asking)), Code::BootstrapUnreachable);
         assert!(text.contains("whether it requires TLS"), "{text}");
         assert!(found(&bootstrap_only(Failure::Tls("why".into())), Code::TlsFailed).contains("why"));

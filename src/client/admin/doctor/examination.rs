@@ -221,10 +221,10 @@ impl<'a> Examination<'a> {
         let ids = [id.to_owned()];
         let describing = async {
             let described = self.admin.describe_groups(&ids).await?.pop();
-            described.map_or_else(|| Err(ClientError::invalid("the coordinator did not answer")), |(_, group)| group)
+            described.map_or_else(|| Err(ClientError::invalid("the coordinator did not respond")), |(_, group)| group)
         };
         let (described, committed) = tokio::join!(
-            self.limited("the description of the group", describing),
+            self.limited("the group description", describing),
             self.limited("the committed offsets", self.admin.group_offsets(id, None)),
         );
         let (committed, jobs) = match &described {

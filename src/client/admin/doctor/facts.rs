@@ -232,7 +232,7 @@ impl Failure {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
                 let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
                 let advice = match *code {
-                    ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the user and the password",
+                    ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the username and password",
                     _ => "",
                 };
                 Failure::Login(format!("{context} fails: {reason}{advice}"))

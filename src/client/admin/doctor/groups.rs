@@ -39,7 +39,10 @@ fn refused(facts: &Facts, group: &GroupFacts, error: &ClientError, report: &mut 
         Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
         Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
             let command = format!("strandline acls create --allow User:NAME --operation read --group {id}");
-            report.problem(Code::GroupDenied, format!("This user may not use group {id}: allow it (`{command}`)."));
+            report.problem(
+                Code::GroupDenied,
+                format!("This user is not authorized to use group {id}: grant access (`{command}`)."),
+            );
         }
         // The unreachable address is a finding of its own.
         None if error.retriable() && facts.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
@@ -60,7 +63,7 @@ fn missing(group: &GroupFacts, report: &mut Report) {
     let id = &group.id;
     let advice = match &group.similar {
         Some(similar) => format!("did you mean {similar}?"),
-        None => "check the group.id of the consumer, and whether it has ever connected.".to_owned(),
+        None => "check the consumer's group.id, and whether it has ever connected.".to_owned(),
     };
     report.problem(Code::GroupMissing, format!("Group {id} does not exist: {advice}"));
 }
@@ -77,15 +80,15 @@ fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: 
                 Code::Rebalancing,
                 format!(
                     "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
-                     waits for a member that does not poll ({who}). Close an earlier consumer that is no longer used. A \
-                     member whose process has ended is removed after its session.timeout.ms; the others must poll more \
-                     often than max.poll.interval.ms."
+                     is waiting for a member that is not polling ({who}). Close any unused consumers. A member whose \
+                     process has exited is removed after its session.timeout.ms; the others must poll more often than \
+                     max.poll.interval.ms."
                 ),
             );
         } else {
             let text = format!(
-                "Group {id} is rebalancing: if this happens often, look for members that come and go, or poll too rarely \
-                 ({who})."
+                "Group {id} is rebalancing: if this happens often, look for members that restart repeatedly or poll \
+                 too infrequently ({who})."
             );
             report.warning(Code::Rebalancing, text);
         }
@@ -112,8 +115,8 @@ fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: 
             );
         } else if !free.is_empty() {
             let text = format!(
-                "No member of group {id} reads {}: members find new partitions within metadata.max.age.ms, or after a \
-                 restart.",
+                "No member of group {id} reads {}: members discover new partitions within metadata.max.age.ms, or \
+                 after a restart.",
                 some(free)
             );
             report.warning(Code::NotSubscribed, text);
@@ -124,7 +127,7 @@ fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: 
         report.warning(
             Code::IdleMembers,
             format!(
-                "{} of {} of group {id} read nothing ({}), because there are only {} to assign: add partitions, or stop \
+                "{} of {} in group {id} are idle ({}), because there are only {} to assign: add partitions, or stop \
                  these members.",
                 idle.len(),
                 counted(latest.members.len(), "member"),
@@ -182,7 +185,7 @@ fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, repo
             Code::OffsetBeyondEnd,
             format!(
                 "Group {id} has committed offsets after the end of the log ({}): the topic was probably deleted and \
-                 created again, so stop the consumers and set the offsets with {}.",
+                 recreated, so stop the consumers and reset the offsets with {}.",
                 some(each),
                 reset(&beyond)
             ),
@@ -196,8 +199,8 @@ fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, repo
         report.problem(
             Code::OffsetBeforeStart,
             format!(
-                "Records were deleted before group {id} read them ({}): auto.offset.reset decides where it continues, \
-                 or set the offsets with {}.",
+                "Records were deleted before group {id} read them ({}): auto.offset.reset determines where it \
+                 resumes, unless you reset the offsets with {}.",
                 some(each),
                 reset(&before)
             ),
@@ -401,7 +404,7 @@ mod tests {
         let all = [(0, 100), (1, 100)];
         let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
         let text = found(&with(moment("Stable", members, &all, &[])), Code::IdleMembers);
-        assert!(text.starts_with("1 of 3 members of group g read nothing (c at 10.0.0.7)"), "{text}");
+        assert!(text.starts_with("1 of 3 members in group g are idle (c at 10.0.0.7)"), "{text}");
         let facts = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
         assert!(found(&facts, Code::NotSubscribed).contains("reads t-1"));
         assert!(facts.report().is_ok());

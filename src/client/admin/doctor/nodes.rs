@@ -32,6 +32,6 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
     }
     let Some(age) = outdated_for else { return true };
     let age = span(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
-    report.not_checked("topics and groups", format!("the newest metadata of a broker that answers is {age} old"));
+    report.not_checked("topics and groups", format!("the newest metadata on any reachable broker is {age} old"));
     false
 }

@@ -25,14 +25,14 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
             report.not_checked(SUBJECT, "the brokers do not support DescribeQuorum");
         }
         Some(Err(error)) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
-            report.not_checked(SUBJECT, "this user may not describe the cluster");
+            report.not_checked(SUBJECT, "this user is not authorized to describe the cluster");
         }
         // The brokers answer and pass this request on to the active controller.
         Some(Err(error)) if error.retriable() => report.problem(
             Code::NoController,
             format!(
-                "No active controller answers ({error}), so no leader can be elected and no topic created: start a \
-                 majority of the controllers."
+                "No active controller is responding ({error}), so no leader can be elected and no topic created: \
+                 start a majority of the controllers."
             ),
         ),
         Some(Err(error)) => report.not_checked(SUBJECT, error),
@@ -49,7 +49,7 @@ fn describe(observed: &Observed, report: &mut Report) {
     let leader = quorum.leader;
     let now = quorum.voters.iter().find(|voter| voter.id == leader).and_then(|voter| voter.last_fetch);
     let Some(now) = now else {
-        return report.not_checked("the clocks", "the controller does not return its time");
+        return report.not_checked("the clocks", "the controller does not report its time");
     };
     let silent: Vec<String> = quorum
         .voters
@@ -63,15 +63,15 @@ fn describe(observed: &Observed, report: &mut Report) {
         report.problem(
             Code::NoController,
             format!(
-                "Only {} of {} of the metadata quorum replicate its log, which is not a majority: start the controllers that \
-                 are silent ({}).",
+                "Only {} of {} of the metadata quorum replicate its log, which is not a majority: start the \
+                 unresponsive controllers ({}).",
                 quorum.voters.len() - silent.len(),
                 counted(quorum.voters.len(), "voter"),
                 some(silent)
             ),
         );
     } else if !silent.is_empty() && !report.has(Code::VoterSilent) {
-        let text = format!("Voters of the metadata quorum are silent ({}): check these controllers.", some(silent));
+        let text = format!("Metadata quorum voters are unresponsive ({}): check these controllers.", some(silent));
         report.warning(Code::VoterSilent, text);
     }
     clock(now, observed, report);
@@ -137,7 +137,7 @@ mod tests {
     fn a_cluster_without_the_api_is_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
         let facts = Facts { quorum: Some(Err(error)), ..healthy() };
-        assert!(found(&facts, Code::NotChecked).contains("may not describe"));
+        assert!(found(&facts, Code::NotChecked).contains("is not authorized to describe"));
         assert!(facts.report().is_ok());
     }
 }

@@ -19,8 +19,8 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
         report.warning(
             Code::BeganAtEnd,
             format!(
-                "This consumer began after the last record of {}, and none has arrived since: set auto.offset.reset to \
-                 earliest to read the older ones too.",
+                "This consumer started after the last record of {}, and none has arrived since: set auto.offset.reset \
+                 to earliest to read the older ones too.",
                 some(skipped)
             ),
         );

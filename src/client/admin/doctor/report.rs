@@ -98,7 +98,7 @@ codes! {
     JobRetrying "job-retrying" "A job is retrying after an error."
     Paused "paused" "The consumer has paused its partitions."
     BeganAtEnd "began-at-end" "The consumer started after the last record, because `auto.offset.reset` defaults to `latest`."
-    Reachable "reachable" "All brokers answer at their advertised addresses."
+    Reachable "reachable" "All brokers are reachable at their advertised addresses."
     Controller "controller" "The metadata quorum has a leader, and its clock agrees with this host."
     Topics "topics" "Every partition has a leader, and all its replicas are in sync."
     GroupLag "group-lag" "The group's lag."

@@ -32,24 +32,26 @@ pub(super) fn judge(facts: &Facts, group: &GroupFacts, described: &GroupDescript
     }
     let (topics, left) = (some(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
     if lag == 0 {
-        report.fine(Code::GroupLag, format!("Share group {id} has no job left in {topics}."));
+        report.fine(Code::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {
         let text = format!(
-            "Share group {id} has no members and {left} to do in {topics}: start a worker, or find out why it stopped."
+            "Share group {id} has no members and {left} pending in {topics}: start a worker, or find out why it \
+             stopped."
         );
         report.problem(Code::GroupWithoutMembers, text);
     } else {
         let locked: Option<i64> = jobs.iter().map(|jobs| jobs.locked).sum();
         let parts = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
         let members = counted(described.members.len(), "member");
-        let text = format!("Share group {id} has {members} and {left} to do in {topics}{}.", parts.unwrap_or_default());
+        let text =
+            format!("Share group {id} has {members} and {left} pending in {topics}{}.", parts.unwrap_or_default());
         report.fine(Code::GroupLag, text);
     }
     let given_up: i64 = jobs.iter().filter_map(|jobs| jobs.given_up).sum();
     if given_up > 0 {
         let text = format!(
-            "Share group {id} has given up {} since the brokers started: if it has a dead-letter topic, `strandline groups \
-             redrive {id} --from TOPIC` sends them back.",
+            "Share group {id} has discarded {} since the brokers started: if it has a dead-letter topic, `strandline \
+             groups redrive {id} --from TOPIC` requeues them.",
             counted(usize::try_from(given_up).unwrap_or(0), "job")
         );
         report.warning(Code::JobsGivenUp, text);

@@ -47,23 +47,25 @@ fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut Report) {
             report.problem(Code::TopicDenied, text);
         }
         (ErrorCode::INVALID_TOPIC_EXCEPTION, _) => {
-            report.problem(Code::TopicMissing, format!("{name:?} is not a valid name of a topic: correct it."));
+            report.problem(Code::TopicMissing, format!("{name:?} is not a valid topic name: correct it."));
         }
-        _ => report
-            .problem(Code::NoMetadata, format!("The brokers do not describe topic {name} ({code}): check their logs.")),
+        _ => report.problem(
+            Code::NoMetadata,
+            format!("The brokers could not describe topic {name} ({code}): check their logs."),
+        ),
     }
 }
 
 /// Returns the advice that allows an operation on a topic.
 fn allow(operation: &str, topic: &str) -> String {
-    format!("allow it (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
+    format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
 fn rights(facts: &Facts, topic: &TopicFacts, report: &mut Report) {
     let name = &topic.name;
     match topic.rights {
         Some(rights) if !rights.read => {
-            let text = format!("This user may not read topic {name}: {}.", allow("read", name));
+            let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
             // It may be the user of a producer.
             match rights.write && facts.reader.is_none() && facts.group.is_none() {
                 true => report.warning(Code::TopicDenied, text),
@@ -71,7 +73,7 @@ fn rights(facts: &Facts, topic: &TopicFacts, report: &mut Report) {
             }
         }
         Some(rights) if !rights.write => {
-            let text = format!("This user may read topic {name} but not write to it: {}.", allow("write", name));
+            let text = format!("This user can read topic {name} but not write to it: {}.", allow("write", name));
             report.warning(Code::WriteDenied, text);
         }
         _ => {}
@@ -83,15 +85,18 @@ fn records(topic: &TopicFacts, report: &mut Report) {
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
     if topic.offsets.len() < with_leader {
         let missing = counted(with_leader - topic.offsets.len(), "partition");
-        return report
-            .not_checked(&format!("the offsets of {missing} of topic {name}"), "their leaders did not answer in time");
+        return report.not_checked(
+            &format!("the offsets of {missing} of topic {name}"),
+            "their leaders did not respond in time",
+        );
     }
     if topic.offsets.is_empty() || topic.offsets.values().any(|offsets| offsets.end > offsets.start) {
         return;
     }
     let text = match topic.offsets.values().any(|offsets| offsets.end > 0) {
         true => {
-            "Every record of topic {} was deleted, by its retention or on request: there is nothing to read until a producer writes more."
+            "Every record in topic {} was deleted by retention or on request: there is nothing to read until a \
+             producer writes more."
         }
         false => "Topic {} is empty: there is nothing to read until a producer writes to it.",
     };

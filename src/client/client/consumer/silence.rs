@@ -205,7 +205,7 @@ mod tests {
             assert!(while_time_passes(&clock, late.poll(None, LONG)).await.unwrap().batches.is_empty());
         }
         let logged = LOGGED.lock().clone();
-        assert!(logged.len() == 1 && logged[0].contains("began after the last record of t-0"), "{logged:?}");
+        assert!(logged.len() == 1 && logged[0].contains("started after the last record of t-0"), "{logged:?}");
     }
 
     #[tokio::test]

@@ -311,10 +311,11 @@ pub fn explained(error: ClientError) -> ClientError {
             | ErrorCode::FENCED_MEMBER_EPOCH
             | ErrorCode::GROUP_ID_NOT_FOUND,
         ) => {
-            "the group has rebalanced without this consumer, and other members may read its records again. This happens if \
-             it is not polled for max.poll.interval.ms: poll more often, with a lower max.poll.records, or raise it"
+            "the group has rebalanced without this consumer, and other members may read its records again. This \
+             happens if it is not polled for max.poll.interval.ms: poll more often, lower max.poll.records, or raise \
+             the interval"
         }
-        Some(ErrorCode::REBALANCE_IN_PROGRESS) => "poll, so that the rebalance can end, and then commit again",
+        Some(ErrorCode::REBALANCE_IN_PROGRESS) => "poll to complete the rebalance, then commit again",
         _ => return error,
     };
     match error {

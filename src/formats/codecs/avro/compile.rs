@@ -73,7 +73,7 @@ impl<'a> Compiler<'a> {
         let misfit = || {
             let meanings = branches(schema, id).filter_map(|branch| schema.get(branch).logical());
             let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
-            Misfit::Type(format!("the column is {column}, and the schema has {}{meaning}", schema.described(id)))
+            Misfit::Type(format!("the column is {column}, but the schema has {}{meaning}", schema.described(id)))
         };
         let (is_text, is_binary) = (column.is_string(), column.is_binary());
         let fits = match (&known.kind, logical, &column) {

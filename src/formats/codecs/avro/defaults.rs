@@ -26,7 +26,7 @@ pub(crate) fn put_default(
                     return Ok(());
                 }
             }
-            return Err(format!("the default {default} is of no branch"));
+            return Err(format!("the default {default} matches no union branch"));
         }
         (Kind::Null, Value::Null) => {}
         (Kind::Boolean, Value::Bool(is_true)) => out.push(u8::from(*is_true)),
@@ -39,8 +39,11 @@ pub(crate) fn put_default(
         (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
         (Kind::String, Value::String(text)) => run(out, text.as_bytes()),
         (Kind::Enum(of_symbols), Value::String(text)) => {
-            let index =
-                of_symbols.symbols.iter().position(|symbol| symbol == text).ok_or("its default is no symbol")?;
+            let index = of_symbols
+                .symbols
+                .iter()
+                .position(|symbol| symbol == text)
+                .ok_or("its default is not an enum symbol")?;
             long(out, index as i64);
         }
         (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| wrong())?.to_le_bytes()),

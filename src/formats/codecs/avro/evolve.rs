@@ -30,7 +30,7 @@ pub(crate) fn changed(
         }
         let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
-            fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: change that one"))?;
+            fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: update that schema"))?;
         let mut path = record.name.clone();
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
@@ -147,7 +147,8 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
         column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
     if !is_name || column.is_empty() {
         return Err(format!(
-            "column {column:?}: a field of Avro has letters, digits and underscores, and does not begin with a digit: rename it"
+            "column {column:?}: Avro field names may contain only letters, digits and underscores, and cannot start \
+             with a digit: rename it"
         ));
     }
     let mut path = format!("{path}_{column}");
@@ -196,7 +197,9 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
             json!({"type": "record", "name": path, "fields": fields})
         }
         other => {
-            return Err(format!("column {column:?} is {other}, which Avro does not have: cast it to text or a number"));
+            return Err(format!(
+                "column {column:?} is {other}, which Avro does not support: cast it to text or a number"
+            ));
         }
     })
 }

@@ -25,7 +25,7 @@ use crate::texts::utf8;
 /// How deep a value may contain others.
 pub(crate) const MAX_DEPTH: usize = 200;
 
-pub(crate) const CUT: &str = "it ends too early";
+pub(crate) const CUT: &str = "it is truncated";
 pub(crate) const DEEP: &str = "its values are nested more than 200 deep";
 
 /// Reads Avro's binary format.
@@ -44,7 +44,11 @@ impl<'a, 's> Input<'a, 's> {
     /// Checks that the value has ended; returns by how many bytes it has grown its columns.
     #[inline]
     pub(crate) fn end(&self) -> Decoded<usize> {
-        if self.bytes.rest().is_empty() { self.budget.end() } else { Err("it has more bytes than its schema says") }
+        if self.bytes.rest().is_empty() {
+            self.budget.end()
+        } else {
+            Err("it has trailing bytes that its schema does not describe")
+        }
     }
 
     #[inline]

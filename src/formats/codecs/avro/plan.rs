@@ -199,7 +199,7 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
     let mut one = |id: TypeId| match (schema.kind(id), &of_union, &mut cells.store) {
         (Kind::Null, ..) => Ok(Read::Null),
         (kind, Some(targets), Store::Struct(columns)) => {
-            let index = targets.branch(kind).ok_or("a branch of a union has no column")?;
+            let index = targets.branch(kind).ok_or("a union branch has no column")?;
             Ok(Read::Branch(index, Box::new(compile(schema, id, &mut columns[index])?)))
         }
         // With quotes, so that the text "1" differs from the number.
@@ -248,7 +248,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
             };
             let growth = u32::try_from(i64::from(*scale).saturating_sub(own)).ok();
             let factor = growth.and_then(|growth| 10i128.checked_pow(growth));
-            let factor = factor.ok_or("its decimals have more digits after the point than the column")?;
+            let factor = factor.ok_or("its decimals have a larger scale than the column")?;
             return Ok(Read::Decimal { size, factor, limit: i256::from_i128(10).wrapping_pow((*digits).into()) });
         }
         (Some(_), _) => return if matches!(cells.store, Store::Text(_)) { Ok(Read::Json(id)) } else { Err(MISFIT) },
@@ -286,7 +286,7 @@ pub(crate) fn record(
     columns: &mut [Cells],
     lacks: &mut Vec<String>,
 ) -> Decoded<Fields> {
-    let Kind::Record(record) = schema.kind(id) else { return Err("its schema is no record") };
+    let Kind::Record(record) = schema.kind(id) else { return Err("its schema is not a record") };
     let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
     let mut written = Vec::with_capacity(record.fields.len());
     for field in &record.fields {

@@ -79,7 +79,7 @@ async fn find(
         declared.set_id(id);
         Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
     };
-    let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
     let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
     let mut replaces = None;
@@ -111,7 +111,7 @@ async fn find(
             (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
         }
     };
-    let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
+    let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
     let mut compiler = Compiler::new(schema, converts_decimals);
     let view = compiler.compile(schema.root(), &kind, &all);
     let view = view.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
@@ -121,7 +121,8 @@ async fn find(
     let mut id = registry.register(&subject, &definition).await;
     // The error of the registry has only a JSON pointer into the generated schema.
     if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
-        *message = format!("{reason}: cast the column. A version with its type was refused: {message}");
+        *message =
+            format!("{reason}: cast the column. The registry rejected a version with the column's type: {message}");
     }
     rows(Arc::new(parsed), id?, view)
 }

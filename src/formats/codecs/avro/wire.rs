@@ -26,7 +26,7 @@ pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) 
             out.extend(std::iter::repeat_n(sign, size - own.len()));
             out.extend_from_slice(own);
         }
-        Some(size) => return Err(format!("a decimal needs {} bytes, and its field has {size}", own.len())),
+        Some(size) => return Err(format!("a decimal needs {} bytes, but its field holds {size}", own.len())),
     }
     Ok(())
 }

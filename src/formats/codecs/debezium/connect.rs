@@ -47,7 +47,7 @@ pub(crate) enum Connect {
 impl Connect {
     /// Returns the type of the rows in a schema of `JsonConverter`.
     fn of_envelope(schema: &[u8]) -> Decoded<Connect> {
-        Ok(Connect::of(Document::parse(schema).map_err(|_| "its schema is no JSON")?.root(), 0).row())
+        Ok(Connect::of(Document::parse(schema).map_err(|_| "its schema is not JSON")?.root(), 0).row())
     }
 
     fn of(schema: &Value, depth: usize) -> Connect {
@@ -193,7 +193,7 @@ impl Connect {
                 out.push(b'{');
                 for entry in raw::items(value).ok_or(NO_JSON)? {
                     let [key, value] = raw::items(entry).unwrap_or_default()[..] else {
-                        return Err("an entry of a map is no list of a key and a value");
+                        return Err("a map entry is not a [key, value] pair");
                     };
                     let mut name = Vec::new();
                     pair[0].write(key, &mut name)?;
@@ -223,7 +223,7 @@ impl Connect {
     }
 }
 
-const NO_JSON: &str = "it is no JSON";
+const NO_JSON: &str = "it is not JSON";
 
 /// Flattens changes.
 #[derive(Debug, Default)]
@@ -259,7 +259,7 @@ impl Changes {
         if json == b"null" {
             return Ok(None);
         }
-        let mut change = raw::members(json).ok_or("it is no JSON object")?;
+        let mut change = raw::members(json).ok_or("it is not a JSON object")?;
         let mut row = row.unwrap_or(&Connect::Unknown);
         if raw::get(&change, OPERATION).is_none() && change.iter().any(|(name, _)| name == "payload") {
             if let Some(schema) = raw::get(&change, "schema") {
@@ -284,7 +284,7 @@ impl Changes {
         // MongoDB's documents are texts with JSON.
         let document = raw::string(content);
         let content = document.as_ref().map_or(content, |document| document.as_bytes());
-        let mut fields = raw::members(content).ok_or("its row is no JSON object")?;
+        let mut fields = raw::members(content).ok_or("its row is not a JSON object")?;
         if raw::get(&change, "after").is_none() {
             let details = DETAILS.iter().filter_map(|name| Some((Cow::Borrowed(*name), raw::get(&change, name)?)));
             let details: Vec<Member<'_>> = details.filter(|(name, _)| raw::get(&fields, name).is_none()).collect();

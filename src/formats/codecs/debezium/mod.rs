@@ -31,7 +31,7 @@ pub(crate) const OPERATION: &str = "op";
 /// The operation whose row before the change is outdated, even if the change lacks the row after it.
 pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
-pub(crate) const NO_CHANGE: &str = "it is no change of Debezium: it has no fields before, after and op";
+pub(crate) const NO_CHANGE: &str = "it is not a Debezium change event: the before, after and op fields are missing";
 /// The key in a column's metadata that makes it an additional one; its value says which.
 pub(crate) const OWN: &str = "debezium";
 

@@ -303,6 +303,6 @@ impl Parts for Choices<'_, '_> {
             let Err(problem) = cells.cell(self.1, |cell| each(Datum::Int(*at as i128), cell)) else { return Ok(()) };
             first.get_or_insert(problem);
         }
-        Err(first.unwrap_or_else(|| " fits no branch of its union".to_owned()))
+        Err(first.unwrap_or_else(|| " matches no branch of its union".to_owned()))
     }
 }

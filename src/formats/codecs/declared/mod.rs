@@ -134,7 +134,7 @@ impl Declared {
             && (own != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
         {
             let format = declaration.format.unwrap_or_default();
-            return Err(format!("the schema is in {own}, and the format is {format:?}: leave out the format"));
+            return Err(format!("the schema is in {own}, but the format is {format:?}: omit the format"));
         }
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));

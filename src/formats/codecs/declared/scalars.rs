@@ -154,8 +154,8 @@ impl Writer<'_> {
             matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
         let of_origin = || {
             format!(
-                "field {field} has the number {number}, which is written as days since 1970: a spreadsheet counts them \
-                 from 1900, so write such a date in ISO 8601"
+                "field {field} has the number {number}, which is written as days since 1970: spreadsheets count from \
+                 1900, so pass spreadsheet dates in ISO 8601"
             )
         };
         of_unit.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(of_origin))

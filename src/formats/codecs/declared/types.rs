@@ -127,7 +127,7 @@ impl Compiled {
     pub(super) fn of(parsed: &Parsed, declaration: &Declaration) -> Result<Compiled, String> {
         let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
-        compiler.add(Type::Any, "a value that JSON has");
+        compiler.add(Type::Any, "a JSON-compatible value");
         compiler.add(Type::Text, "string");
         let (root, name, path) = match parsed {
             Parsed::Avro(schema) => (compiler.avro(schema, schema.root())?, schema.name(), None),
@@ -364,7 +364,7 @@ impl Compiler {
                 self.nodes[id].scalar = Some(Scalar::Int32);
                 id
             }
-            (_, None) => return Err(format!("the schema lacks the type {kind}")),
+            (_, None) => return Err(format!("the schema does not define the type {kind}")),
         })
     }
 

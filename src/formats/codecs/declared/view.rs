@@ -138,7 +138,7 @@ fn text_warning(own: &DataType, field: &str) -> Option<String> {
     let problem = match own {
         DataType::FixedSizeBinary(16) => return None,
         DataType::Binary | DataType::LargeBinary => {
-            "has bytes beside other kinds of values, so they are written as hexadecimal digits: decode them if they are text"
+            "mixes bytes with other types, so they are written as hexadecimal digits: decode them if they are text"
         }
         _ => {
             "is text, so its other values are written as their JSON: give them one type, or register a schema for them"

@@ -231,17 +231,17 @@ impl<'a> Writer<'a> {
         let (pair, mut count) = match (map, value) {
             (Datum::Map(..), _) => return self.key(keys, key).and_then(|()| self.entry_value(values, value)),
             (_, Datum::List(pair) | Datum::Map(pair, _)) => (pair, 0),
-            _ => return Err(format!(" is {value}: it must be a pair of a key and a value")),
+            _ => return Err(format!(" is {value}: it must be a key-value pair")),
         };
         pair.each(&mut |name, part| {
             count += 1;
             match (count, name) {
                 (1, Datum::Null | Datum::Text("key")) => self.key(keys, part),
                 (2, Datum::Null | Datum::Text("value")) => self.entry_value(values, part),
-                _ => Err(" is no pair of a key and a value".to_owned()),
+                _ => Err(" is not a key-value pair".to_owned()),
             }
         })?;
-        if count == 2 { Ok(()) } else { Err(" is no pair of a key and a value".to_owned()) }
+        if count == 2 { Ok(()) } else { Err(" is not a key-value pair".to_owned()) }
     }
 
     /// Writes the key of a map. Avro and JSON have only text as keys, so an integer and its digits are the same.
@@ -328,7 +328,7 @@ impl<'a> Writer<'a> {
                 }
                 // A null loses nothing.
                 (None, None, Datum::Null) if self.fit != Fit::Inferred => return Ok(()),
-                (None, None, _) => Err(format!(" is {part}, and {} has no such field", self.nodes[id].name)),
+                (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
             let at = found.unwrap_or(fields.len());
@@ -354,7 +354,7 @@ impl<'a> Writer<'a> {
         for (at, field) in fields.iter().enumerate() {
             match written.next_if(|(own, _)| *own == at) {
                 Some(_) if written.peek().is_some_and(|(own, _)| *own == at) => {
-                    return Err(format!(".{} is there twice", field.name));
+                    return Err(format!(".{} appears twice", field.name));
                 }
                 Some((_, bytes)) => self.out.extend_from_slice(bytes),
                 None => self.missing(field, first, fields)?,
@@ -468,7 +468,7 @@ impl<'a> Writer<'a> {
             (_, Protobuf) => {
                 let mut set = self.written[first..].iter().filter(|(_, it)| !it.is_empty()).map(|(at, _)| &fields[*at]);
                 match field.oneof.and_then(|_| set.find(|other| other.oneof == field.oneof)) {
-                    Some(other) => Err(format!(" is {datum}, and {} of the same oneof has a value too", other.name)),
+                    Some(other) => Err(format!(" is {datum}, but {} in the same oneof is also set", other.name)),
                     None => self.tagged(field.number, field.is_group, field.kind, datum),
                 }
             }
@@ -548,7 +548,7 @@ impl<'a> Writer<'a> {
     #[cold]
     fn misfit(&self, id: usize, datum: Datum<'_>) -> String {
         let is_time = matches!((self.declared.types.without_null(id), datum), (Type::Temporal(_), Datum::Int(_)));
-        let advice = if is_time { ", and the unit of this number is not certain: give it as a time" } else { "" };
+        let advice = if is_time { ", and the unit of this number is ambiguous: pass a time value" } else { "" };
         format!(" is {datum}: it must be {}{advice}", self.expected(id))
     }
 

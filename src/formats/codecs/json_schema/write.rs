@@ -125,7 +125,7 @@ pub async fn framing(
     made.insert("title".to_owned(), title.into());
     let made = Value::Object(made);
     let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(Error::Invalid)?;
-    let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let done = |id: i32, reader: Arc<Parsed>| {
         let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
         put_prefix(&mut prefix, id, None);
@@ -143,7 +143,7 @@ pub async fn framing(
         if top == Top::Either && columns.len() == 1 {
             return Ok(done(latest.id, latest.parsed.clone()));
         }
-        misfit = "its values have another type".to_owned();
+        misfit = "its values have a different type".to_owned();
         if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
             // Rows with only nulls fit the type null as it is.
             changes.retain(|(_, name, _)| name.is_some() || settings.registers);
@@ -167,7 +167,7 @@ fn warning(schema: &JsonSchema, columns: &[&Field], top: Top) -> Option<String> 
         let known = parts(schema, inner(&parts(schema, schema.root()), |part| &part["properties"][column.name()])?);
         let made = kinds.iter().filter(|(_, it)| it.name() != TEXT).map(|(_, it)| value_schema(it));
         let problem = made.filter(|it| types(it).eq(["string"])).find_map(|it| check_strings(&known, &it).err())?;
-        Some(format!("some values of column {:?} will be read with another type, because {problem}", column.name()))
+        Some(format!("some values of column {:?} will be read with a different type, because {problem}", column.name()))
     };
     columns.iter().find_map(|it| warning_unless_restored(it, &restored[it.name()]).or_else(|| of_strings(it)))
 }
@@ -279,7 +279,7 @@ pub(super) fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), Stri
     }
     let (own, known) = (own.unwrap_or("text"), marked.first().copied().unwrap_or("text"));
     Err(format!(
-        "the column has {own}, and the schema has {known}: cast it, or register a version with another {EXACT:?}"
+        "the column has {own}, but the schema has {known}: cast it, or register a version with a different {EXACT:?}"
     ))
 }
 
@@ -359,7 +359,9 @@ fn compare<'a>(
         match (fits, object.document) {
             (true, _) => {}
             (false, 0) => changes.push((object.value, Some(name.clone()), column.clone())),
-            (false, _) => return Err(format!("property {name:?} is needed in a referenced schema: change that one")),
+            (false, _) => {
+                return Err(format!("property {name:?} is needed in a referenced schema: update that schema"));
+            }
         }
     }
     Ok(true)

@@ -80,7 +80,7 @@ pub(crate) fn extended(
             }
             (None, Some((name, _))) => {
                 return Err(format!(
-                    "message {scope} has no field {name:?}, and it is defined in an imported file: change that one"
+                    "message {scope} has no field {name:?}, and it is defined in an imported file: update that file"
                 ));
             }
             (None, None) => {}
@@ -129,7 +129,8 @@ fn add_fields(
         }
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-            let problem = "a field of Protobuf has letters without accents, digits and underscores, and does not begin with a digit";
+            let problem = "Protobuf field names may contain only ASCII letters, digits and underscores, and cannot \
+                           start with a digit";
             return Err(format!("column {name:?}: {problem}: rename it"));
         }
         if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()).filter(|_| known.is_none()) {
@@ -206,9 +207,10 @@ fn field_type(
         }
         List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
             match field_type(message, column, item.data_type(), added)? {
-                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
-                    Err(format!("column {column:?} has lists in lists, which Protobuf lacks: put each into a struct"))
-                }
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => Err(format!(
+                    "column {column:?} contains nested lists, which Protobuf does not support: wrap each inner list \
+                     in a struct"
+                )),
                 (_, kind) => Ok((Some(Label::Repeated), kind)),
             }
         }
@@ -216,12 +218,13 @@ fn field_type(
             let (key, value) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
             let key = field_type(message, column, key, added)?.1;
             let FieldType::Scalar(key) = key else {
-                return Err(format!("column {column:?} is a map whose keys are neither texts nor numbers"));
+                return Err(format!("column {column:?} is a map whose keys are neither strings nor numbers"));
             };
             match field_type(message, column, value, added)? {
-                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
-                    Err(format!("column {column:?} has lists in a map, which Protobuf lacks: put each into a struct"))
-                }
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => Err(format!(
+                    "column {column:?} contains lists in a map, which Protobuf does not support: wrap each list in a \
+                     struct"
+                )),
                 (_, value) => Ok((None, FieldType::Map(key, Box::new(value)))),
             }
         }
@@ -237,7 +240,7 @@ fn field_type(
             Ok((None, FieldType::Named(name)))
         }
         other => {
-            Err(format!("column {column:?} is {other}, which Protobuf does not have: cast it to text or a number"))
+            Err(format!("column {column:?} is {other}, which Protobuf does not support: cast it to text or a number"))
         }
     }
 }

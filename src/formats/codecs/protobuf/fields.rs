@@ -6,14 +6,14 @@ use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
 use crate::decoded::Decoded;
 use crate::texts::{hex, number, text, utf8};
 
-pub(crate) const WRONG: &str = "a field has another type than in its schema";
+pub(crate) const WRONG: &str = "a field's type does not match its schema";
 
 /// Returns the next field of a message; a group is returned as the bytes of its fields.
 #[inline]
 pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
     match reader.field()? {
         Some((number, Value::StartGroup)) => Ok(Some((number, Value::Bytes(reader.group()?)))),
-        Some((_, Value::EndGroup)) => Err("a group ends that has not begun"),
+        Some((_, Value::EndGroup)) => Err("an end-group tag has no matching start-group tag"),
         field => Ok(field),
     }
 }

@@ -74,8 +74,8 @@ pub(crate) async fn choose<E: From<Error>>(
         ref several => {
             let names: Vec<&str> = several.iter().take(10).map(|it| it.name.as_str()).collect();
             Err(Error::Invalid(format!(
-                "the columns may be meant as any of the messages {} of subject {subject}: give the frame a column for \
-                 each field of its message, or send a first record with a serializer",
+                "the columns could match any of the messages {} of subject {subject}: add a column for each field of \
+                 the intended message, or send a first record with a serializer",
                 names.join(", ")
             ))
             .into())

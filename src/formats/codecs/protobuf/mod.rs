@@ -199,8 +199,9 @@ impl<'s> Input<'s> {
             }
             (Read::Decimal(precision, scale), Value::Bytes(digits), Store::I128(values)) => {
                 let unscaled = Parts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
-                values
-                    .push(unscaled.and_then(|it| it.parse().ok()).ok_or("a text is no decimal that its column holds")?);
+                values.push(
+                    unscaled.and_then(|it| it.parse().ok()).ok_or("a string is not a valid decimal for its column")?,
+                );
             }
             (Read::Overflow, ..) => return cells.overflow(&self.budget),
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),
@@ -262,7 +263,7 @@ pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(
             Value::Fixed32(_) => reader.take().map(|bytes| Value::Fixed32(u32::from_le_bytes(bytes))),
             _ => reader.varint().map(Value::Varint),
         };
-        each(value.ok_or("packed numbers are cut")?)?;
+        each(value.ok_or("a packed field is truncated")?)?;
     }
     Ok(())
 }

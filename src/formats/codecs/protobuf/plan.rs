@@ -120,7 +120,7 @@ impl Plan {
         for (position, field) in schema.fields(scope, message).enumerate() {
             let number = field.number.unsigned_abs();
             if !seen.0.insert(number) || !seen.1.insert(&field.name) {
-                return Err("its schema has a field twice");
+                return Err("its schema has a duplicate field");
             }
             if let Some(oneof) = field.oneof {
                 bits.get_or_insert_default().insert(number, 63 - oneof % 64);

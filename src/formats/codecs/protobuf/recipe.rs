@@ -108,7 +108,7 @@ pub async fn protobuf_rows<E: From<Error>>(
         }
     };
     let Parsed::Protobuf(schema) = &parsed else {
-        return Err(Error::Invalid("its schema is no Protobuf".into()).into());
+        return Err(Error::Invalid("its schema is not Protobuf".into()).into());
     };
     let view = compile_at(schema, &path).map_err(Error::Invalid)?;
     let id = registry.register(&subject, &definition).await.map_err(Error::from)?;
@@ -157,7 +157,7 @@ fn compile_message(
             _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => View::Nothing,
             Ok(None) => {
                 let label = if field.label == Some(Label::Repeated) { "a list of " } else { "" };
-                return Err(format!("column {name:?} is {all}, and its field is {label}{}", field.kind));
+                return Err(format!("column {name:?} is {all}, but its field is {label}{}", field.kind));
             }
             Err(reason) => return Err(reason),
         };

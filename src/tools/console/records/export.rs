@@ -97,11 +97,8 @@ impl Export {
     async fn reader(console: &Console, topic: &TopicView, search: &Search) -> Result<(Reader, Option<i32>), Problem> {
         let plan = Plan::new(console, topic, search).await?;
         if let Some(partition) = plan.unavailable.first() {
-            let sentence = format!(
-                "the leader of {}-{partition} does not answer: the file would lack the \
-                                    partition",
-                topic.name
-            );
+            let sentence =
+                format!("the leader of {}-{partition} is not responding: the export would be incomplete", topic.name);
             return Err(Problem::failed(sentence));
         }
         Ok((

@@ -44,7 +44,9 @@ impl Plan {
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
         let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic)?;
         let at = match (search.start, search.at) {
-            (Start::Offset | Start::Time, None) => return Err(Problem::invalid("at is missing: where to start")),
+            (Start::Offset | Start::Time, None) => {
+                return Err(Problem::invalid("at is missing: specify the start position"));
+            }
             (Start::Offset | Start::Time, Some(at)) if at < 0 => {
                 return Err(Problem::invalid(format!("at is {at}: it must be at least 0")));
             }

@@ -133,20 +133,21 @@ impl Initiator {
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
         let (what, advice) = match (reason, &self.tickets) {
             (Reason::NoCredential | Reason::WrongKey, Tickets::Keytab { keytab, .. }) => (
-                format!("the keytab {} has no valid key of {principal}", keytab.to_string_lossy()),
+                format!("the keytab {} has no valid key for {principal}", keytab.to_string_lossy()),
                 "compare it with `klist -k`, or export the keytab again",
             ),
             (Reason::NoCredential, Tickets::Cache(_)) => (
-                format!("there is no Kerberos ticket of {principal}"),
+                format!("there is no Kerberos ticket for {principal}"),
                 "run kinit, or set sasl.kerberos.keytab. For a login without Kerberos, set sasl.mechanism",
             ),
             (Reason::Expired, _) => (
                 "the Kerberos ticket has expired".to_owned(),
-                "run kinit again, or set sasl.kerberos.keytab, with which tickets are renewed",
+                "run kinit again, or set sasl.kerberos.keytab to renew tickets automatically",
             ),
-            (Reason::Skew, _) => {
-                ("the clocks of this machine and the KDC differ too much".to_owned(), "synchronize both, as with NTP")
-            }
+            (Reason::Skew, _) => (
+                "the clocks of this machine and the KDC differ too much".to_owned(),
+                "synchronize both, for example with NTP",
+            ),
             (Reason::UnknownClient, _) => {
                 (format!("the KDC does not know {principal}"), "check sasl.kerberos.principal and the keytab")
             }

@@ -46,7 +46,7 @@ impl Acceptor {
         // The keytab may get the key later, and the listener's other mechanisms work without it.
         if let Err(Problem { text, .. }) = acceptor.begin() {
             let principal = acceptor.principal.as_deref().unwrap_or("any principal");
-            tracing::warn!("logins by Kerberos will fail: keyTab in {name} gives no key of {principal}: {text}");
+            tracing::warn!("Kerberos authentication will fail: keyTab in {name} has no key for {principal}: {text}");
         }
         Ok(acceptor)
     }

@@ -120,7 +120,7 @@ impl Client {
     pub fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         let text = std::str::from_utf8(message).map_err(|_| "the broker's SCRAM message is not UTF-8")?;
         if let Some(problem) = field(text, "e") {
-            return Err(SaslError(format!("the broker refused the SCRAM message: {problem}")));
+            return Err(SaslError(format!("the broker rejected the SCRAM message: {problem}")));
         }
         let Some(expected) = self.signature.take() else { return self.prove(text).map(Some) };
         let signature = field(text, "v").and_then(|text| BASE64.decode(text).ok());
@@ -141,7 +141,7 @@ impl Client {
         let iterations: u32 = field(challenge, "i").and_then(|text| text.parse().ok()).ok_or(invalid)?;
         let allowed = NonZeroU32::new(iterations).filter(|_| (LEAST_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
         let allowed = allowed.ok_or_else(|| {
-            SaslError(format!("the broker asks for {iterations} SCRAM iterations: {LEAST_ITERATIONS} are the least"))
+            SaslError(format!("the broker requested {iterations} SCRAM iterations: the minimum is {LEAST_ITERATIONS}"))
         })?;
         let salted = self.hash.salted(&self.password, &salt, allowed);
         let bare = format!("c=biws,r={nonce}");

@@ -467,6 +467,6 @@ fn a_refused_commit_shows_that_the_member_was_removed() {
     let mut member = settled(&[]);
     let committer = member.member.committer();
     let error = refusal(member.refuse_commit(&committer, &[0], ErrorCode::REBALANCE_IN_PROGRESS));
-    assert!(error.contains("poll, so that the rebalance can end"), "{error}");
+    assert!(error.contains("poll to complete the rebalance"), "{error}");
     assert_eq!(member.poll(), [RebalanceEvent::Revoked(names("t", &[0, 1]))]);
 }
