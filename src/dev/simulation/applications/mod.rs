@@ -461,5 +461,5 @@ fn a_failed_record_that_its_transaction_does_not_learn_of_is_noticed() {
 
 #[test]
 fn a_request_that_outlives_its_transaction_is_noticed() {
-    some_seed_notices(Wrong::ForgetsStrays, 42);
+    some_seed_notices(Wrong::ForgetsStrays, 66);
 }
