@@ -235,6 +235,6 @@ class CaptureSink(ViewSink):
     reads_database = True
 
 
-#: Each source and each target is already covered by the other two replicas, so these run only in `make soak`.
+#: The other two replicas cover each source and target, so outside `make soak` these meet only some events.
 LONG = [CaptureExport, ViewSink]
 KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture, ViewExport, CaptureSink, *LONG]

@@ -98,9 +98,9 @@ class Site:
         assert self.delivered() == list(range(end))
 
 
-def row_of(kind: type[jobs.Kind]) -> object:
+def row_of(kind: type[jobs.Kind], *, always: bool = False) -> object:
     marks = [pytest.mark.peer] if kind.needs_postgres else []
-    if kind in jobs.LONG:
+    if kind in jobs.LONG and not always:
         marks.append(pytest.mark.long)
     return pytest.param(kind, id=kind.__name__, marks=marks)
 
@@ -110,6 +110,10 @@ def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize(
         "site", [row_of(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
     )
+
+
+#: Runs a test for every kind of job, including those that otherwise run only in `make soak`.
+every_kind = pytest.mark.parametrize("site", [row_of(kind, always=True) for kind in jobs.KINDS], indirect=True)
 
 
 @pytest.fixture(params=map(row_of, jobs.KINDS))
@@ -193,6 +197,7 @@ def test_lost_machine(site: Site) -> None:
     site.check_next_run(35)
 
 
+@every_kind
 def test_fork(site: Site) -> None:
     site.feed(10, 15)
     site.move_to(site.cluster.fork())
@@ -200,6 +205,7 @@ def test_fork(site: Site) -> None:
     site.check_next_run(20)
 
 
+@every_kind
 def test_restore(site: Site, tmp_path: Path) -> None:
     site.feed(10, 15)
     site.cluster.snapshot(tmp_path / "backup")
@@ -247,6 +253,7 @@ def test_promote_without_describe_configs(site: Site) -> None:
     site.check_next_run(15)
 
 
+@every_kind
 def test_failover(site: Site) -> None:
     old = site.cluster
     new = sl.Cluster()
