@@ -23,6 +23,13 @@ def follow_reset(job: Any, message: str, argument: str) -> None:
     job.run(until="latest")
 
 
+def options_in(message: str, name: str) -> dict[str, Any]:
+    """Return the recommended keyword argument with this name, whose value is a string or a list."""
+    option = re.search(rf'\b{name}=("[^"]*"|\[[^]]*\])', message)
+    assert option is not None, message
+    return {name: eval(option[1], {"sl": sl})}
+
+
 def statement_in(message: str) -> str:
     """Return the SQL statement at the end of a message."""
     statement = re.search(r"\brun ([A-Z]{4,} .*)", message)

@@ -180,18 +180,22 @@ class InputCursor:
                 problem = f"{lag}, so compaction may have removed tombstones"
                 raise self._error_for(Discontinuity("compacted", problem, None))
 
-    def fingerprint(self, offsets: Mapping[int, int]) -> int:
-        """Return a digest of the last record before each offset.
-
-        A fork or a restore keeps a topic's id but reuses its later offsets, so only the records reveal the difference.
-        """
+    def last_records(self, offsets: Mapping[int, int]) -> list[dict[str, Any]]:
+        """Return the offset, timestamp, key and value of the last record before each offset."""
         log = self.log()._native
         records = []
         for partition, offset in sorted(offsets.items()):
             last = scan_ends.last(log.within([(partition, 0, offset)]), 1)
             rows = latest.shaped(self.topic, last, columns=["offset", "timestamp", "key", "value"]).to_pyarrow()
             records += rows.set_column(1, "timestamp", rows["timestamp"].cast("int64")).to_pylist()
-        return digest(records)
+        return records
+
+    def fingerprint(self, offsets: Mapping[int, int]) -> int:
+        """Return the digest of `last_records`.
+
+        A fork or a restore keeps a topic's id but reuses its later offsets, so only the records reveal the difference.
+        """
+        return digest(self.last_records(offsets))
 
 
 def digest(value: object) -> int:

@@ -59,7 +59,7 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
     for field in rows.schema:
         if field.name in known.names and not _fits(known.field(field.name).type, field.type):
             earlier = known.field(field.name).type
-            problem = f"column {field.name!r} was written as {earlier}, and has the type {field.type}"
+            problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
             raise ValueError(f"{problem}: declare the previous type, or {REBUILD}")
     if rows.schema.equals(known) or not known.names:
         return rows

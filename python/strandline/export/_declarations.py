@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan, Topic
 
-MOVED_KEY = "A column sent as the record key is also in the value only with send_table(keep=True)"
+MOVED_KEY = "If the column is sent as the record key, use send_table(keep=True) to include it in the value"
 
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:

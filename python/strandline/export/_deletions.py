@@ -10,6 +10,7 @@ import pyarrow as pa
 
 # The beginning of the reason why a tombstone does not fit.
 LACKS_KEY = "it is a tombstone whose key has no value for"
+EXPECTED_KEY = "its key must be a JSON object with the key columns, or the value of the only key column"
 _NUMBER_FORMATS = ("int16", "int32", "int64", "float32", "float64")
 
 
@@ -48,7 +49,7 @@ def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_fo
     if key is not None:
         likely = "schema" if has_schema else _likely_format(key, kinds)
     if likely == key_format or (likely, key_format) == ("text", "json"):
-        return f"{problem}: its key must be a JSON object with the key columns, or the value of the only one"
+        return f"{problem}: {EXPECTED_KEY}"
     return f'{problem}: pass key_format="{likely}"'
 
 

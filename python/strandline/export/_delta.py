@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._jobs.cursor import from_saved
+from strandline._jobs.cursor import digest, from_saved
 from strandline.export import _columns as columns
 from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._delta_types import delta_schema
@@ -21,6 +21,11 @@ if TYPE_CHECKING:
     from strandline._jobs.runner import BaseRunner
     from strandline.export._specs import ExportSpec, ExportState
     from strandline.export._target import Startup
+
+
+def _payload_digest(records: list[dict[str, Any]]) -> int:
+    """Return a digest that stays the same if a program sends the same records again to an empty topic."""
+    return digest([(record["offset"], record["key"], record["value"]) for record in records])
 
 
 class DeltaTarget(Target):
@@ -55,7 +60,7 @@ class DeltaTarget(Target):
         saved = self.positions(state, lineage, partitions)
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if not self._is_blank and store.partition_columns != spec.folder_names:
-            advice = f"pass partition_by={store.partition_columns}, or {REBUILD}"
+            advice = f"pass partition_by={self._partitioning_source()}, or {REBUILD}"
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
         if startup == "position":
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
@@ -66,6 +71,17 @@ class DeltaTarget(Target):
         if startup == "position" or cursor.positions != saved or store.failovers(lineage) < len(lineage.failovers):
             self.write(None, state, cursor, cursor.positions)
 
+    def _partitioning_source(self) -> str:
+        """Return Python source for the `partition_by` that matches the table."""
+        declared = [] if self.spec.schema is None else pa.schema(self.spec.schema).names
+        times = [field.name for field in self._store.schema if pa.types.is_temporal(field.type)]
+        parts = []
+        for name in self._store.partition_columns:
+            column, _, unit = name.rpartition("_")
+            is_derived = unit in ("day", "hour") and column in (*times, "timestamp") and name not in declared
+            parts.append(f"sl.{unit}({column!r})" if is_derived else repr(name))
+        return f"[{', '.join(parts)}]"
+
     def _verify(self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]) -> None:
         """Check that the table, which has these offsets, contains what the checkpoint says."""
         target = self.spec.target
@@ -73,7 +89,12 @@ class DeltaTarget(Target):
         is_behind = startup == "checkpoint" and bool(cursor.unread(finished))
         if not offsets and self._store.has_rows:
             is_first_use = startup != "checkpoint" or state["target"] != target
-            self._verify_existing_rows(finished if is_behind and not is_first_use else None, startup, is_first_use)
+            if is_first_use and startup != "reset" and not self.spec.key:
+                self._check_not_exported(cursor)
+            if is_behind and not is_first_use and not self.spec.key:
+                raise self.would_duplicate(f"{target} has rows, but has lost the export's offsets", finished)
+            if is_first_use or is_behind:
+                self.warn_of_existing_rows()
         elif is_behind:
             self.runner.log_once("behind", f"found that {target} lacks rows it had exported, and exports them again")
         checkpointed = from_saved(state["offsets"])
@@ -85,17 +106,20 @@ class DeltaTarget(Target):
                 raise self.would_duplicate(problem, checkpointed)
         self._warn_of_foreign_change()
 
-    def _verify_existing_rows(self, lost_offsets: dict[int, int] | None, startup: Startup, is_first_use: bool) -> None:
-        """Check a table that has rows, but no offsets for this topic."""
+    def _check_not_exported(self, cursor: InputCursor) -> None:
+        """Reject appending to a replica, or appending the same records again, as when a notebook is rerun.
+
+        Other records are accepted, because a batch job may load each day's data through a new cluster.
+        """
         target = self.spec.target
-        if lost_offsets is not None and not self.spec.key:
-            raise self.would_duplicate(f"{target} has rows, but has lost the export's offsets", lost_offsets)
-        has_same_name = self._store.mark("contents") in (Contents.TOPIC, Contents.TABLE)
-        if is_first_use and has_same_name and startup != "reset" and not self.spec.key:
-            problem = f"{target} has rows that an export with this name wrote from another cluster or topic"
+        contents = self._store.mark("contents")
+        if contents == Contents.TABLE:
+            raise self.would_duplicate(f"{target} is the replica of a view or captured table", "earliest")
+        ends = cursor.log().positions
+        has_same_end = self._store.mark("payload") == _payload_digest(cursor.last_records(ends))
+        if contents == Contents.TOPIC and has_same_end and cursor.unread(ends):
+            problem = f"{target} already contains the topic's last records, exported from another cluster or topic"
             raise self.would_duplicate(problem, "earliest")
-        if is_first_use or lost_offsets is not None:
-            self.warn_of_existing_rows()
 
     def _warn_of_foreign_change(self) -> None:
         if (change := self._store.foreign_change(ignore_exports=True)) is not None:
@@ -127,7 +151,9 @@ class DeltaTarget(Target):
             if self._is_blank != is_blank:
                 raise Overtaken(f"another process has created or replaced table {self.spec.target}")
             self._warn_of_foreign_change()
-        marks = marks_for(cursor.lineage, ends, Contents.TOPIC, cursor.fingerprint(ends))
+        last_records = cursor.last_records(ends)
+        marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
+        marks["payload"] = _payload_digest(last_records)
         if rows is None:
             if not is_blank:
                 store.append(None, marks)

@@ -38,7 +38,10 @@ def delta_type(column: str, kind: pa.DataType) -> pa.DataType:
     is_plain = types.is_signed_integer(kind) or kind in (pa.bool_(), pa.float32(), pa.float64())
     if is_plain or types.is_decimal128(kind) or kind in _WIDER:
         return _WIDER.get(kind, kind)
-    advice = 'pa.timestamp("us")' if types.is_timestamp(kind) else "pa.string()"
+    advice = "pa.string()"
+    if types.is_timestamp(kind):
+        microseconds = 'pa.timestamp("us", "UTC")' if kind.tz else 'pa.timestamp("us")'
+        advice = f"{microseconds}, or as pa.string() if the values have nanosecond digits"
     raise ValueError(f"column {column!r} has the type {kind}, which Delta cannot store: declare it as {advice}")
 
 
@@ -52,8 +55,8 @@ def storable_type(column: str, sql_type: Any) -> str:
     return carrier_of(column, sql_type, as_text=("time", "timestamp_ns"))
 
 
-def has_unsupported_date(column: pa.Table) -> bool:
-    """Return whether a column in Delta's types contains a date or timestamp outside Delta's range, at any depth."""
+def has_unsupported_date(rows: pa.Table) -> bool:
+    """Return whether rows in Delta's types contain a date or timestamp outside Delta's range, at any depth."""
     days: list[int] = []
 
     def note_extremes(values: pa.Array) -> pa.Array:
@@ -61,5 +64,5 @@ def has_unsupported_date(column: pa.Table) -> bool:
         days.extend(extreme.value // units_per_day for extreme in pc.min_max(values).values() if extreme.is_valid)
         return values
 
-    replaced(column, pa.types.is_temporal, note_extremes)
+    replaced(rows, pa.types.is_temporal, note_extremes)
     return any(day not in _DAYS for day in days)

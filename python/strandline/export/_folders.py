@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 _NULL = "__HIVE_DEFAULT_PARTITION__"
 # The most bytes in the name of a folder, on all common file systems.
 _MAX_BYTES = 255
+TOO_LONG = f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
+MEANS_NULL = "means null as a partition value"
 
 
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
@@ -35,7 +37,7 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
         kind = rows[column].type
         if isinstance(it, TimePart):
             if it.name in names:
-                raise ValueError(f"partition_by would add the column {it.name!r}, which the rows have already")
+                raise ValueError(f"partition_by would add the column {it.name!r}, which already exists")
             rows = rows.append_column(it.name, _time_part(it, rows[column]))
         elif pa.types.is_nested(kind) or "binary" in str(kind):
             raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
@@ -49,7 +51,7 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
         times = times.cast(pa.timestamp("s"))
     if not pa.types.is_timestamp(times.type):
         advice = "declare it as a timestamp in the schema, or cast it in the view"
-        raise ValueError(f"partition_by has the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
+        raise ValueError(f"partition_by uses the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
     # A timestamp with a zone is stored in UTC.
     starts = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit=part.unit)
     if part.unit == "day":
@@ -88,9 +90,9 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
             if spec.format == "parquet":
                 name = folder_name(column, text, hive_paths=hive_paths)
             if len(name.encode()) > _MAX_BYTES:
-                problem = f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
+                problem = TOO_LONG
             elif text == _NULL or (spec.format == "delta" and not text):
-                problem = f"is {text!r}, which means null as a partition value"
+                problem = f"is {text!r}, which {MEANS_NULL}"
             else:
                 continue
             yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"

@@ -64,9 +64,9 @@ class ParquetTarget(Target):
             state["step"] = last_step
             state["unfinished"] = None
         elif last_step > state["step"]:
-            cause = "it has no state" if state["step"] == 0 else f"its state ends at step {state['step']}"
+            cause = f"its checkpoint ends at micro-batch {state['step']}" if state["step"] else "it has no checkpoint"
             restart = from_saved(state["offsets"]) if state["step"] else "earliest"
-            raise self.would_duplicate(f"{spec.target} has its file {last_file}, but {cause}", restart)
+            raise self.would_duplicate(f"{spec.target} contains the export's file {last_file}, but {cause}", restart)
         elif not steps and state["fields"] and state["target"] != spec.target:
             problem = f"it has written to {state['target']}, and {spec.target} has none of its files"
             raise ValueError(f"{problem}: move the files there, or call reset() to write all rows again")

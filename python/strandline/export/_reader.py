@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 STEP_BYTES = 128 << 20
 # A step can end only after a batch.
 BATCH_ROWS = 1 << 15
+NULL_KEY = "it has no value for the key column"
 _REASON = OWN + "reason"
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 _WITH_FIELDS = ("auto", "json", "schema", "debezium")
@@ -110,7 +111,7 @@ class Reader:
         rows = self._with_deletions(rows, records)
         for name in self._spec.key:
             if rows[name].null_count:
-                reason = f"it has no value for the key column {name}. {MOVED_KEY}"
+                reason = f"{NULL_KEY} {name}. {MOVED_KEY}"
                 rows = _with_reason(rows, rows[name].is_null(), reason)
         for field, is_null in self._required_nulls(scanned, scan, records):
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, empty_table
+from strandline._jobs.display import printable
 from strandline._sql.tables import quoted
 from strandline.errors import JobError
 from strandline.export import _folders as folders
@@ -26,6 +29,12 @@ if TYPE_CHECKING:
 MERGE_BYTES = 128 << 20
 
 
+def _shown(batch: pa.RecordBatch, column: str, index: int) -> str:
+    """Return one value for an error message."""
+    [row] = printable(pa.Table.from_batches([batch.select([column]).slice(index, 1)]))
+    return f"{row[column]!s:.100}"
+
+
 class TableRows:
     """Decodes one version of a table."""
 
@@ -42,7 +51,8 @@ class TableRows:
             is_text = version.table.schema.field(name).type == pa.string()
             if storable != str(sql_type) or (is_text and storable != "VARCHAR"):
                 self._casts[name] = f"CAST(CAST({quoted(name)} AS {sql_type}) AS {storable})"
-        self.schema = self._complete(empty_table(version.table.schema).select(self._sources)).schema
+        no_rows = self._typed(empty_table(version.table.schema).select(self._sources))
+        self.schema = folders.with_time_parts(spec, no_rows).schema
 
     def _typed(self, rows: pa.Table) -> pa.Table:
         """Convert source columns to Delta's types, under their target names."""
@@ -51,27 +61,66 @@ class TableRows:
         columns = {target: source for target, source in self._version.columns.items() if source in rows.column_names}
         return rows.select(list(columns.values())).rename_columns(list(columns))
 
-    def _complete(self, rows: pa.Table) -> pa.Table:
-        rows = self._typed(rows)
-        table = self._version.name
-        for name in rows.column_names:
-            if has_unsupported_date(rows.select([name])):
-                problem = f"column {name!r} of {table} has an infinite date, or one outside Delta's years 1 to 9999"
-                raise ValueError(f"{problem}: change the value, or exclude the column with columns=")
+    def _storable(self, batch: pa.RecordBatch) -> pa.Table:
+        """Return the `_typed` rows of a view, or of a capture's text. Raises `JobError` or `ValueError`."""
+        if (captured := self._version.table.captured) is not None:
+            batch = captured.decode(batch)
+        rows = self._typed(pa.Table.from_batches([batch]))
+        if has_unsupported_date(rows):
+            raise ValueError("Delta supports only the years 1 to 9999")
+        return rows
+
+    def _problem(self, column: pa.RecordBatch) -> str | None:
+        """Return why some value of a single column cannot be stored, if that is so."""
+        try:
+            self._storable(column)
+        except JobError:
+            sql_type = self._converter.sql_type(self._version.table, column.schema.names[0])
+            return f"{sql_type} cannot represent it exactly"
+        except ValueError as error:
+            return str(error)
+        return None
+
+    def _describe_row(self, batch: pa.RecordBatch, index: int) -> str:
+        version = self._version
+        key = [version.columns[name] for name in version.key]
+        values = ", ".join(f"{name}={_shown(batch, name, index)}" for name in key)
+        return f"the row of {version.name} with {values}" if key else f"the row of {version.name}"
+
+    def _check_column(self, batch: pa.RecordBatch, name: str) -> None:
+        """Raise an error that identifies the first value of a column that cannot be stored, if there is one."""
+        column = batch.select([name])
+        if self._problem(column) is None:
+            return
+        index = bisect_left(range(len(column)), True, key=lambda last: self._problem(column[: last + 1]) is not None)
+        version = self._version
+        partitioning = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
+        advice = "Change the value in the source"
+        if name not in map(version.columns.get, [*version.key, *partitioning]):
+            advice += ", convert the source column to text, or exclude the column with columns="
+        value = f"column {name!r} is {_shown(batch, name, index)} in {self._describe_row(batch, index)}"
+        raise ValueError(f"{value}, and {self._problem(column.slice(index, 1))}. {advice}") from None
+
+    def _complete(self, batch: pa.RecordBatch) -> pa.Table:
+        try:
+            rows = self._storable(batch)
+        except (JobError, ValueError):
+            for name in self._sources:
+                self._check_column(batch, name)
+            raise
         rows = folders.with_time_parts(self._spec, rows)
-        for _, reason in folders.misfits(self._spec, rows):
+        for is_invalid, reason in folders.misfits(self._spec, rows):
+            row = self._describe_row(batch, pc.index(is_invalid, True).as_py())
             advice = "change the value, or remove the column from partition_by"
-            raise ValueError(f"a row of {table} cannot be partitioned, because {reason}: {advice}")
+            raise ValueError(f"{row} cannot be partitioned, because {reason}: {advice}")
         return rows
 
     def batches(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
         """Yield a row for each record."""
-        version = self._version
-        try:
-            for batch in version.table.rows(version.cursor.topic, records, self._sources):
-                yield from self._complete(pa.Table.from_batches([batch])).to_batches()
-        except JobError as error:
-            raise JobError(f"{self._spec.job.title} cannot continue: {error}") from None
+        table = self._version.table
+        read = table.rows if table.captured is None else table.captured.texts
+        for batch in read(self._version.cursor.topic, records, self._sources):
+            yield from self._complete(batch).to_batches()
 
     def for_merge(self, changes: Changes) -> pa.Table | None:
         """Return one row for each changed key, with the `DELETED` column; `None` if a snapshot is needed instead."""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 Startup = Literal["checkpoint", "new", "reset", "position"]
 
 REBUILD = "call reset(clear=True) to empty the target and start over"
+RELOCATE = "choose an empty target and call reset()"
 
 
 class Overtaken(Exception):
@@ -72,7 +73,7 @@ class Target(ABC):
     def warn_of_existing_rows(self) -> None:
         """Warn that the export starts on a target that is not empty."""
         problem = f"found rows in {self.spec.target} that its checkpoint does not cover, and keeps them"
-        self.runner.log_once("existing rows", f"{problem}. Use an empty target if they may be duplicates or stale")
+        self.runner.log_once("existing rows", f"{problem}. If they may be duplicates or stale, {RELOCATE}")
 
 
 def visible(rows: pa.Table) -> pa.Table:

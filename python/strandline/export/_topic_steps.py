@@ -12,11 +12,11 @@ from strandline import errors
 from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
-from strandline.export import _columns as columns, _deletions as deletions
-from strandline.export._reader import STEP_BYTES, Reader
+from strandline.export import _columns as columns, _deletions as deletions, _folders as folders
+from strandline.export._reader import NULL_KEY, STEP_BYTES, Reader
 from strandline.export._specs import OFFSET, PARTITION, STEPS_PER_FAILOVER
 from strandline.export._superseded import Superseded
-from strandline.export._target import REBUILD, visible
+from strandline.export._target import REBUILD, RELOCATE, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
@@ -56,15 +56,17 @@ class TopicSteps:
         runner.note_id_saved()
 
     def _check_settings(self, saved: ExportState) -> None:
+        # Until the first row, a mistake in these settings needs no reset.
+        if not saved.get("fields") and not saved.get("is_table"):
+            return
+        # Clearing the target in one format would leave the files of the other.
+        advice = REBUILD if saved["settings"]["format"] == self._spec.format else RELOCATE
         if saved.get("is_table"):
             problem = f"it replicated the table {saved['settings']['topic']}, but {self._spec.topic} is a topic"
-            raise ValueError(f"{problem}: {REBUILD}")
-        # Until the first row, a mistake in these settings needs no reset.
-        if not saved.get("fields"):
-            return
+            raise ValueError(f"{problem}: {advice}")
         for name, value in self._spec.settings().items():
             if (previous := saved["settings"][name]) != value:
-                raise ValueError(f"its {name} changed from {previous!r} to {value!r}: change it back, or {REBUILD}")
+                raise ValueError(f"its {name} changed from {previous!r} to {value!r}: change it back, or {advice}")
 
     def _adopt_state(self) -> None:
         """Update the checkpoint for this run, this topic and this target."""
@@ -228,10 +230,7 @@ class TopicSteps:
         if step.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in step.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
-            advice = f'Change the schema, or pass errors="reject" to send such records to {self._spec.rejected_topic}'
-            problem = f"{self._runner.title} cannot write {record}, because {reason}"
-            # A rejected tombstone would leave its row in the table permanently.
-            raise errors.JobError(problem if reason.startswith(deletions.LACKS_KEY) else f"{problem}. {advice}")
+            raise errors.JobError(f"{self._runner.title} cannot write {record}, because {self._with_advice(reason)}")
         if step.rows is None:
             return None
         rows = self._target.prepared(step.rows, self._state)
@@ -239,6 +238,20 @@ class TopicSteps:
         self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
         self._state["value_format"] = self._reader.decided_format
         return rows
+
+    def _with_advice(self, reason: str) -> str:
+        """Return why a record is invalid, followed by the remedies that apply to that reason."""
+        reject = f'errors="reject" to send such records to {self._spec.rejected_topic}'
+        if reason.endswith(deletions.EXPECTED_KEY):
+            return f"{reason}. Pass {reject} without deleting any row"
+        if reason.startswith(deletions.LACKS_KEY):
+            # The reason names a `key_format`. A rejected tombstone would leave its row in the table permanently.
+            return reason
+        if reason.startswith(NULL_KEY):
+            return f"{reason}. Pass {reject}"
+        if reason.endswith((folders.TOO_LONG, folders.MEANS_NULL)):
+            return f"{reason}. Remove the column from partition_by, or pass {reject}"
+        return f"{reason}. Change the schema or value_format to match the record, or pass {reject}"
 
     def _send_rejected(self, records: NativeScan, step: Step) -> int:
         """Send the invalid records, unless an earlier attempt has passed them. Return their number."""

@@ -129,7 +129,7 @@ def test_a_declared_schema_reads_avro_and_may_gain_fields_but_change_no_type(lak
     with pytest.warns(UserWarning, match=r"missing from the inferred schema.* at\.y"):
         lake.run(schema={"n": pa.int64(), "at": pa.struct({"x": pa.int64()})})
     lake.send([{"n": 2, "at": {"x": 3, "y": 4}}], value_format="avro", schema=written)
-    with pytest.raises(sl.JobError, match="column 'n' was written as int64, and has the type double"):
+    with pytest.raises(sl.JobError, match="column 'n' was written as int64, but the new rows have the type double"):
         lake.run(schema={"n": pa.float64()})
     lake.run(schema=written)
     assert lake.rows().sort_by("n")["at"].to_pylist() == [{"x": 1, "y": None}, {"x": 3, "y": 4}]
@@ -222,22 +222,29 @@ def test_a_file_has_a_hidden_name_where_it_cannot_have_none(files: Lake, monkeyp
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "sentence", "corrected"),
     [
-        ({"format": "csv"}, 'it must be "parquet" or "delta"'),
-        ({"key": "n"}, 'key needs format="delta"'),
-        ({"errors": "null"}, 'it must be "raise" or "reject"'),
-        ({"storage_options": {"aws_region": "x"}}, "storage_options need a URL"),
-        ({"partition_by": "dy"}, "partition_by names 'dy', but the columns are n"),
-        ({"partition_by": "n"}, "at least one must remain"),
-        ({"partition_by": sl.day("n")}, "declare it as a timestamp"),
+        ({"format": "csv"}, 'it must be "parquet" or "delta"', {"format": "delta"}),
+        ({"key": "n"}, 'key needs format="delta"', {"key": "n", "format": "delta"}),
+        ({"key": "m", "format": "delta"}, "key names 'm', but the columns are n", {"key": "n", "format": "delta"}),
+        ({"errors": "null"}, 'it must be "raise" or "reject"', {"errors": "reject"}),
+        ({"every": 0}, "more than 0", {"every": 1}),
+        ({"columns": []}, "at least one column", {"columns": ["n"]}),
+        ({"storage_options": {"aws_region": "x"}}, "storage_options need a URL", {}),
+        ({"partition_by": "dy"}, "partition_by names 'dy', but the columns are n", {}),
+        ({"partition_by": ["n", "n"]}, "names a column twice", {}),
+        ({"partition_by": "n"}, "at least one must remain", {"partition_by": "n", "columns": ["n", "offset"]}),
+        ({"partition_by": sl.day("n")}, "declare it as a timestamp", {}),
     ],
 )
-def test_a_wrong_argument_is_named(files: Lake, options: dict[str, Any], sentence: str) -> None:
+def test_a_wrong_argument_is_named(
+    files: Lake, options: dict[str, Any], sentence: str, corrected: dict[str, Any]
+) -> None:
     files.send([1])
     with pytest.raises((ValueError, sl.JobError), match=sentence):
         files.run(**options)
-    files.run()
+    files.format = corrected.get("format", "parquet")
+    files.run(**corrected)
     assert files.column() == [1]
 
 

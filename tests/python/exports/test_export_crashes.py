@@ -91,7 +91,7 @@ def test_a_reset_doubles_nothing(lake: Lake) -> None:
     if lake.format == "delta":
         assert lake.run(**BY_SHOP).written == 2
     else:
-        with pytest.raises(sl.JobError, match=r"has its file shop=.*, but it has no state.*reset\(clear=True\)"):
+        with pytest.raises(sl.JobError, match=r"file shop=.*, but it has no checkpoint.*reset\(clear=True\)"):
             lake.run(**BY_SHOP)
     lake.export(**BY_SHOP).reset(clear=True)
     assert lake.run(**BY_SHOP).written == 6
@@ -117,7 +117,7 @@ def test_a_state_from_a_backup_doubles_nothing(tmp_path: Path, lake: Lake) -> No
         cluster.snapshot(tmp_path / "backup")
         lake.send([2])
         lake.run()
-    sentence = r"its state ends at step 1|up to offset 3, and that log ends at 2"
+    sentence = r"its checkpoint ends at micro-batch 1|up to offset 3, and that log ends at 2"
     with sl.Cluster(from_snapshot=tmp_path / "backup") as lake.cluster, pytest.raises(sl.JobError, match=sentence):
         lake.run()
     assert lake.column() == [0, 1, 2]
@@ -133,3 +133,4 @@ def test_settings_that_would_move_rows_to_other_files_need_a_reset(files: Lake, 
         files.run(**BY_SHOP)
     old.rename(files.target)
     assert files.run(**BY_SHOP).written == 0
+    assert files.column() == [0, 1, 2]

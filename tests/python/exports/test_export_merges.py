@@ -109,8 +109,11 @@ def test_the_error_for_a_tombstone_names_the_format_of_its_key(table: Lake, kind
 @pytest.mark.parametrize("key", [None, "none", {"other": 1}])
 def test_no_format_is_advised_for_a_tombstone_that_lacks_the_key(table: Lake, key: Any) -> None:
     table.send([None], key=key)
-    with pytest.raises(sl.JobError, match="no value for id: its key must be a JSON object with"):
+    with pytest.raises(sl.JobError, match=r"no value for id: its key must be a JSON object with.*reject"):
         table.run(**PRICES)
+    table.send([{"id": 1, "price": 5}])
+    assert table.run(**PRICES, errors="reject").rejected == 1
+    assert table.column("id") == [1]
 
 
 def test_a_tombstone_that_compaction_has_removed_stops_it(tmp_path: Path) -> None:

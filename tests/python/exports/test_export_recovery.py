@@ -35,10 +35,21 @@ def test_a_new_cluster_does_not_duplicate_rows(lake: Lake, argument: str) -> Non
     lake.run()
     with sl.Cluster() as lake.cluster:
         lake.topic = lake.cluster.create_topic(lake.topic.name)
-        lake.send([2])
+        lake.send([1])
         failure(lake.export(), "could be duplicated")
         follow_reset(lake.export(), failure(lake.export(), "could be duplicated"), argument)
-    assert lake.column() == ([1, 2] if argument == "start" else [2])
+    assert lake.column() == ([1, 1] if argument == "start" else [1])
+
+
+def test_a_new_cluster_appends_other_records_with_a_warning(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    table.send([1])
+    table.run()
+    with sl.Cluster() as table.cluster:
+        table.topic = table.cluster.create_topic(table.topic.name)
+        table.send([2])
+        table.run()
+    assert "that its checkpoint does not cover" in caplog.text
+    assert table.column() == [1, 2]
 
 
 @each_reset
@@ -63,8 +74,9 @@ def test_recovery_from_a_recreated_topic(lake: Lake, argument: str) -> None:
     assert lake.column() == ([1, 2] if argument == "start" else [2])
 
 
+@each_reset
 @pytest.mark.parametrize("later", [[], [3, 4]])
-def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int]) -> None:
+def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int], argument: str) -> None:
     with sl.Cluster() as cluster:
         lake = Lake(cluster, lake.target, lake.format)
         lake.send([1])
@@ -74,8 +86,8 @@ def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int
             lake.run()
             lake.cluster = fork
             lake.send(later, partition=0)
-            follow_reset(lake.export(), failure(lake.export(), "duplicated or skipped|that log ends at"), "start")
-    assert lake.column() == [1, 2, *later]
+            follow_reset(lake.export(), failure(lake.export(), "duplicated or skipped|that log ends at"), argument)
+    assert lake.column() == ([1, 2, *later] if argument == "start" else [1, *later])
 
 
 def test_clearing_allows_other_types_and_partitioning(lake: Lake) -> None:
@@ -123,14 +135,15 @@ def test_a_deleted_table_is_written_again(table: Lake, caplog: pytest.LogCapture
     assert table.column() == [1, 2]
 
 
-def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake) -> None:
+@each_reset
+def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake, argument: str) -> None:
     table.send([1])
     table.run()
     rows = table.rows()
     shutil.rmtree(table.target)
     deltalake.write_deltalake(table.target, rows)
     table.send([2])
-    follow_reset(table.export(), failure(table.export(), "has lost the export's offsets"), "start")
+    follow_reset(table.export(), failure(table.export(), "has lost the export's offsets"), argument)
     assert table.column() == [1, 2]
 
 
@@ -177,6 +190,8 @@ def test_the_suggested_types_work(table: Lake) -> None:
     failure(table.export(schema={"time": pa.time64("us")}), r"declare it as pa.string\(\)")
     failure(table.export(schema={"at": pa.string()}, partition_by=sl.day("at")), "declare it as a timestamp")
     assert table.run(schema={"at": pa.timestamp("us"), "time": pa.string()}, partition_by=sl.day("at")).written == 1
+    [row] = table.rows().select(["at", "time", "at_day"]).to_pylist()
+    assert list(map(str, row.values())) == ["2026-01-01 01:02:03", "01:02:03", "2026-01-01"]
 
 
 @pytest.mark.parametrize("keep", [False, True])
@@ -186,6 +201,7 @@ def test_a_field_that_the_source_lacks_is_reported(lake: Lake, caplog: pytest.Lo
     lake.send([{"n": 2, "tip": None}])
     lake.run(schema=WITH_CITY | {"tip": pa.int64()})
     assert re.findall(r"writes nulls for the field '(\w+)'.*keep=True", caplog.text) == ([] if keep else ["city"])
+    assert lake.column("city") == ["a" if keep else None, None]
 
 
 @pytest.mark.usefixtures("tiny_batches")

@@ -11,13 +11,13 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.log import StateLog
-from strandline._sql import view_tables
+from strandline._sql import job_tables, view_tables
 from strandline.export._delta_store import DeltaStore
 from strandline.export._table_rows import TableRows
 from support.advice import failure, follow_reset
 from support.brokers import strandline_binary
 from support.lakes import Lake, delta_rows
-from support.replicas import SCALARS, Crashes, exported, queried, select_list
+from support.replicas import SCALARS, Crashes, as_bag, exported, queried, select_list
 from support.soak import TIMES
 from support.views import put
 from support.waiting import until
@@ -162,6 +162,8 @@ def test_invalid_options_name_their_fix(case: Replicated) -> None:
     failure(case.export(columns=["id", "m"]), "select from id, n")
     with pytest.raises(sl.JobError, match="remove start="):
         case.export().reset(start="latest")
+    case.export().reset()
+    case.sync(columns=["n", "id"])
     renamed = case.export(columns={"number": "ID"}, key="number")
     renamed.run(until="latest")
     case.change({1: None, 2: None})
@@ -179,6 +181,81 @@ def test_partitioning_can_change(case: Replicated) -> None:
     case.change({1: 4})
     failure(case.export(partition_by="city"), "remove the column from partition_by")
     case.sync()
+
+
+@pytest.mark.parametrize(
+    ("invalid", "partition_by", "advice", "valid"),
+    [
+        ("repeat('x', abs(n - 2))", "v", "with id=2 cannot be partitioned.*change the value", "repeat('x', n)"),
+        ("'2026-01-01'", sl.day("v"), "cast it in the view", "'2026-01-01'::DATE"),
+    ],
+)
+def test_the_recommended_change_to_the_view_works(
+    case: Replicated, invalid: str, partition_by: Any, advice: str, valid: str
+) -> None:
+    case.select = f"id, {invalid} AS v"
+    case.change({})
+    failure(case.export(partition_by=partition_by), advice)
+    case.select = f"id, {valid} AS v"
+    case.change({})
+    case.export(partition_by=partition_by).run(until="latest")
+    assert as_bag(delta_rows(case.path).select(["id", "v"]).to_pylist()) == queried(case.cluster, case.source)
+
+
+@pytest.mark.parametrize("event", ["failed", "deleted", "recreated", "legacy"])
+def test_running_the_view_makes_its_table_available(
+    case: Replicated, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    if event == "failed":
+        view = case.cluster.view(case.topic, f"SELECT id, ('x' || n)::INT AS n FROM latest.{case.name}_rows", key="id")
+        view.delete(outputs=True)
+        failure(view, "Could not convert")
+    elif event == "legacy":
+        case.change({1: None, 2: None, 3: None})
+        table_of = view_tables.table_of
+        monkeypatch.setattr(view_tables, "table_of", lambda *arguments: table_of(*arguments)._replace(key=None))
+    else:
+        case.cluster.topic(case.topic).delete()
+    if event == "recreated":
+        case.cluster.create_topic(case.topic, cleanup_policy="compact")
+    monkeypatch.setattr(job_tables, "PATIENCE", 0)
+    failure(case.export(), "no result yet: run it" if event == "failed" else "until its (job|view) runs again")
+    monkeypatch.undo()
+    case.change({4: 4})
+    case.sync()
+
+
+def test_running_a_stale_view_updates_its_export(case: Replicated, caplog: pytest.LogCaptureFixture) -> None:
+    put(case.cluster, f"{case.name}_rows", {1: None, 2: None})
+    case.export().run(until="latest")
+    assert "run it to update the result" in caplog.text
+    case.change({})
+    case.sync()
+    assert delta_rows(case.path).to_pylist() == [{"id": 3, "n": 3}]
+
+
+@pytest.mark.parametrize(("argument", "expected"), [("start", [1, 2, 3, 9]), ("clear", [9])])
+def test_appending_to_a_replica_requires_a_reset(
+    case: Replicated, table: Lake, argument: str, expected: list[int]
+) -> None:
+    case.sync()
+    case.export().delete()
+    table.send([9])
+    follow_reset(table.export(), failure(table.export(), "is the replica of a view"), argument)
+    assert table.column() == expected
+
+
+def test_an_empty_target_allows_another_kind_of_source(case: Replicated, table: Lake, tmp_path: Path) -> None:
+    table.send([9])
+    table.run()
+    failure(case.export(), "contains the export of a topic.*choose an empty target")
+    case.path = tmp_path / "replica"
+    case.sync()
+    table.format = "parquet"
+    message = failure(table.export(), "is a topic: choose an empty target")
+    table.target = tmp_path / "files"
+    follow_reset(table.export(), message, "")
+    assert table.column() == [9]
 
 
 def test_a_topic_with_the_same_name_takes_precedence(case: Replicated) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal
 
+import pyarrow.parquet
 import pytest
 
 import strandline as sl
@@ -134,6 +135,28 @@ def test_the_options_for_deltalake_leave_nothing_to_instance_metadata(monkeypatc
         options.current()
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     assert options.current() == expected
+
+
+def test_machine_identity_permits_the_sdk_features_of_deltalake(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:
+    # This only computes options from an access key, and sends no request.
+    monkeypatch.delenv("AWS_EC2_METADATA_DISABLED")
+    monkeypatch.setenv("AWS_IAM_ROLE_ARN", "role")
+    key = {"aws_access_key_id": "first", "aws_secret_access_key": "fake"}
+    with pytest.raises(ValueError, match="add machine_identity=true to storage_options"):
+        DeltaOptions(URL, key).current()
+    options = DeltaOptions(URL, {**key, "machine_identity": "true"}).current() or {}
+    assert options["aws_endpoint"] == s3.url
+
+
+def test_an_export_runs_with_the_recommended_credentials(s3: MemoryS3) -> None:
+    with sl.Cluster() as cluster:
+        lake = Lake(cluster, "s3://shop/lake", "parquet")
+        lake.send([1])
+        with pytest.raises(sl.JobError, match="aws_access_key_id and aws_secret_access_key"):
+            lake.run()
+        lake.run(storage_options={"aws_access_key_id": "first", "aws_secret_access_key": "fake"})
+    [content] = s3.objects.values()
+    assert pyarrow.parquet.read_table(pyarrow.BufferReader(content)).to_pylist() == [{"n": 1}]
 
 
 def test_dynamic_credentials_replace_only_rejected_ones(s3: MemoryS3) -> None:
