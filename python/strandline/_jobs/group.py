@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline._jobs.identity import AFTER_RENAME
 from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ class JobGroup:
         """Return the offsets to commit for these positions: none if the group belongs to someone else."""
         if not self.is_own() and not self._is_adopted:
             problem = f"leaves the offsets of consumer group {self._job.name!r} alone, because others use that group"
-            self._warn(f"{problem}: rename the job if Kafka tools should show its lag")
+            self._warn(f"{problem}: rename the job if Kafka tools should show its lag. {AFTER_RENAME}")
             return {}
         # An adopted group stays untagged, so that it outlives the job.
         tag = _tag(self._job) if self.is_own() else ""

@@ -9,6 +9,7 @@ from strandline.errors import JobError, PipelineError
 
 # Programs catch the errors of these kinds as `PipelineError`, which is a `JobError`.
 _WITH_PIPELINE_ERRORS = ("pipeline", "sink", "capture")
+AFTER_RENAME = "A renamed job starts over, so use an empty output to avoid duplicates"
 
 
 class JobId(NamedTuple):

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import registry, topics
+from strandline._jobs.identity import AFTER_RENAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -169,7 +170,8 @@ class Publisher:
         return min(brokers, _REPLICAS) if brokers > 1 else None
 
     def _warn_of_foreign_topic(self) -> None:
-        self._warn(f"topic {self._job.state_topic} is used for another purpose, so rename the job")
+        problem = f"topic {self._job.state_topic} is used for another purpose"
+        self._warn(f"{problem}, so rename the job. {AFTER_RENAME}")
 
     def _warn(self, cause: object) -> None:
         if not self._has_warned and not self._closed.is_set():

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from strandline._sql import capture_state as types
 from strandline._sql.capture_state import Column, columns_of, saved_tables, topic_of
-from strandline._sql.tables import JobTable, NotReady
+from strandline._sql.tables import JobTable, NotReady, quoted
 from strandline.errors import JobError
 from strandline.scan import _latest as latest
 
@@ -94,8 +94,9 @@ def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
 
 def _only(job: str, name: str, titles: list[str]) -> str:
     if len(titles) > 1:
-        names = " or ".join(f"{job}.{title}" for title in titles)
-        raise JobError(f"capture {job!r} has several tables named {name}: write {names}")
+        # Without quotes, an export or sink would read the table's topic, which has the same name.
+        names = " or ".join(f"{job}.{quoted(*title.split('.', 1))}" for title in titles)
+        raise JobError(f"capture {job!r} has several tables named {name}: use {names}")
     return titles[0]
 
 
@@ -165,7 +166,7 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
             return pc.replace_substring_regex(texts, r"^(\S+)(.*) BC$", r"\1 (BC)\2")
         return texts.cast(wanted)
     except (ValueError, OverflowError) as error:
-        advice = "exclude the column (with columns= in an export), or change its value or type in the database"
+        advice = "exclude the column, or change its value or type in the database"
         raise JobError(
             f"column {column.name} of {title} has a value that cannot be represented exactly ({error}): {advice}"
         ) from None

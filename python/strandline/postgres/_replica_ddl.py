@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 import psycopg
 
 from strandline._sql.capture_state import FLOATS, INTEGERS, NUMERIC
-from strandline.postgres._database import one, quoted, table_name
+from strandline.postgres._database import one, quoted
+from strandline.postgres._target import create_statement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -28,14 +29,14 @@ WHERE conrelid = $1::oid AND contype IN ('p', 'u') AND conkey @> $2::int2[] AND 
 _IS_CONSTRAINT = "SELECT true FROM pg_constraint WHERE conrelid = $1::regclass AND conname = $2"
 
 
-def create_table(table: str, version: TableVersion, types: Mapping[str, str]) -> str:
+def create_table(db: Connection, table: str, version: TableVersion, types: Mapping[str, str]) -> str:
     """Return the statement that creates a replica's table."""
     parts = [f"{quoted(name)} {kind}" for name, kind in types.items()]
     if version.key:
         # The key of a view may be null.
         constraint = "UNIQUE" if version.table.captured is None else "PRIMARY KEY"
         parts.append(f"{constraint} ({', '.join(map(quoted, version.key))})")
-    return f"CREATE TABLE {table_name(table)} ({', '.join(parts)})"
+    return create_statement(db, table, parts)
 
 
 def _alter(target: Target, actions: list[str]) -> str:

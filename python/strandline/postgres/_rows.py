@@ -31,6 +31,10 @@ _SCANNED_ROWS = 8192
 # The columns that a scan adds to the row of a change.
 _OF_CHANGES = ("op", "source_time")
 _NO_TEXT = null(pa.string())
+# How the reasons begin for invalid records that no change to the table can fix.
+UNDECODABLE = "it cannot be decoded"
+NULL_KEY = "it has no value for the key column"
+UNREADABLE_TOMBSTONE = "it is a tombstone whose key has no value for the key column"
 
 
 def _text(value: object) -> str | None:
@@ -152,7 +156,7 @@ class Reader:
 
     def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: list[str]) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
-        reasons = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
+        reasons = pc.binary_join_element_wise(text(UNDECODABLE), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
         deleted = is_tombstone = batch["deleted"]
         if operation:
@@ -169,8 +173,8 @@ class Reader:
                     parts = pa.array([key.get(name) for key in keys], pa.string())
                     texts[name] = pc.replace_with_mask(column, is_tombstone, parts)
         for name in self.spec.key:
-            problem = f"neither its value nor, for a tombstone, its key has a value for the key column {name}"
-            reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), text(problem), _NO_TEXT))
+            problem = pc.if_else(is_tombstone, text(f"{UNREADABLE_TOMBSTONE} {name}"), text(f"{NULL_KEY} {name}"))
+            reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), problem, _NO_TEXT))
         columns = {}
         for at, column in enumerate(self.target.written):
             cells = texts[column.name]
@@ -194,6 +198,9 @@ class Reader:
             try:
                 key = key.decode()
             except UnicodeDecodeError:
+                return {}
+            # PostgreSQL rejects NUL in text. Such a key is usually a binary integer.
+            if "\0" in key:
                 return {}
         if isinstance(key, str) and key.lstrip().startswith("{"):
             with suppress(ValueError, RecursionError):

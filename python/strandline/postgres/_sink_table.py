@@ -92,7 +92,7 @@ class TableSteps:
         runner = self._runner
         target = targets.describe_all(db, self._spec)
         if target is None:
-            raise self._error("the table does not exist", ddl.create_table(self._spec.table, version, types))
+            raise self._error("the table does not exist", ddl.create_table(db, self._spec.table, version, types))
         # The server computes generated columns. The only row of a view without a key is identified by all its values.
         written = [column for column in target.written if column.name in types]
         target = replace(target, written=written, key=version.key or sorted(column.name for column in written))

@@ -21,8 +21,8 @@ from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _target as targets
 from strandline.postgres._cautions import cautions
-from strandline.postgres._database import quoted, reason, table_name
-from strandline.postgres._rows import Reader, chosen_fields, with_formats
+from strandline.postgres._database import quoted, reason
+from strandline.postgres._rows import NULL_KEY, UNDECODABLE, UNREADABLE_TOMBSTONE, Reader, chosen_fields, with_formats
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -49,6 +49,20 @@ def _why(error: psycopg.Error, target: Target, row: pa.Table) -> str:
     return why + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else why
 
 
+def _advice(why: str) -> str:
+    """Return the remedies for a record that is invalid for this reason."""
+    reject = 'errors="reject" to write such records to strandline_rejected'
+    if why.endswith(_OUT_OF_ORDER):
+        return "Drop the foreign key, or insert the referenced row"
+    if why.startswith(UNREADABLE_TOMBSTONE):
+        return f'Pass the format of the key, such as key_format="int64", or {reject} without deleting any row'
+    if why.startswith(UNDECODABLE):
+        return f"Pass the value_format and key_format that match the record, or {reject}"
+    if why.startswith(NULL_KEY):
+        return f"Pass {reject}"
+    return f"Change the table, or pass {reject}"
+
+
 def _upstream(runner: SinkRunner) -> Upstream | None:
     if runner.spec.value_format != "debezium":
         return None
@@ -71,7 +85,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
     parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
     if spec.key:
         parts.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
-    statement = f"CREATE TABLE {table_name(spec.table)} ({', '.join(parts)})"
+    statement = targets.create_statement(db, spec.table, parts)
     raise PipelineError(f"table {spec.table} of {runner.title} does not exist: complete and run {statement}")
 
 
@@ -231,10 +245,7 @@ class TopicSteps:
     def _cannot_write(self, partition: int, offset: int, why: str) -> PipelineError:
         spec = self._runner.spec
         record = f"the record at offset {offset} of {spec.topic}-{partition}"
-        advice = 'Change the table, or pass errors="reject" to write such records to strandline_rejected'
-        if why.endswith(_OUT_OF_ORDER):
-            advice = "Drop the foreign key, or insert the referenced row"
-        return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {advice}")
+        return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {_advice(why)}")
 
     def _misfits(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
         """Write rows in their order. Halve a part that fails until a row that does not fit is alone, and yield that."""

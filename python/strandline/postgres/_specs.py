@@ -34,7 +34,7 @@ class SinkSpec:
     def __post_init__(self) -> None:
         """Refuse what cannot work together."""
         problems = [
-            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a valid topic name"),
+            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "its name must be a valid topic name"),
             (
                 self.value_format not in ("auto", "json", "schema", "debezium"),
                 f'value_format is {self.value_format!r}: it must be "auto", "json", "schema" or "debezium"',

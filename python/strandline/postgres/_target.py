@@ -110,6 +110,15 @@ def describe(db: Connection, spec: SinkSpec) -> Target | None:
     return target
 
 
+def create_statement(db: Connection, table: str, definitions: list[str]) -> str:
+    """Return the SQL that creates a table, and its schema if that is missing too."""
+    statement = f"CREATE TABLE {table_name(table)} ({', '.join(definitions)})"
+    schema, dot, _ = table.partition(".")
+    if dot and one(db, "SELECT to_regnamespace($1) IS NULL", quoted(schema)):
+        return f"CREATE SCHEMA {quoted(schema)}; {statement}"
+    return statement
+
+
 def missing_index(db: Connection, target: Target) -> str | None:
     """Return the statement that creates a unique index on the key, unless the table has one."""
     if {*target.key} in [{*names} for (names,) in db.execute(_UNIQUE, [target.oid])]:

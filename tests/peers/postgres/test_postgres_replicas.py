@@ -1,6 +1,7 @@
 """Sinks and exports replicate `CAPTURE.TABLE` and `views.NAME`, through migrations and crashes."""
 
 import random
+import re
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,10 @@ import pytest
 
 import strandline as sl
 from strandline._jobs.log import StateLog
+from strandline._sql import job_tables
 from strandline.export._delta_store import DeltaStore
 from strandline.postgres._replica import Replica
+from strandline.postgres._rowfile import RowFile
 from strandline.postgres._sink_state import Claim
 from support.advice import failure, follow_reset, statement_in
 from support.captures import Case
@@ -159,15 +162,98 @@ def test_view_types_survive_as_values_and_as_keys(case: Case) -> None:
         assert bag_of(case.db, "TABLE copy") == as_bag(rows)
 
 
-@pytest.mark.parametrize(("kind", "value"), [("date", "infinity"), ("timestamptz", "-infinity"), ("numeric", "NaN")])
+@pytest.mark.parametrize(
+    ("kind", "value", "limit"),
+    [
+        ("date", "infinity", "years 1 to 9999"),
+        ("timestamptz", "-infinity", "years 1 to 9999"),
+        ("numeric(5, 2)", "NaN", r"DECIMAL\(5,2\)"),
+        ("numeric", "0.33333333333333333333", r"DECIMAL\(38,18\)"),
+    ],
+)
 def test_a_value_that_delta_lacks_can_be_excluded_or_changed(
-    small: Case, tmp_path: Path, kind: str, value: str
+    small: Case, tmp_path: Path, kind: str, value: str, limit: str
 ) -> None:
-    small.after(f"ALTER TABLE t ADD odd {kind} DEFAULT '{value}'")
-    failure(export_of(small, tmp_path), "odd.*exclude the column.*columns=")
-    assert export_of(small, tmp_path, columns=["id", "v"]).run(until="latest").written == 2
+    export = export_of(small, tmp_path)
+    advice = "Change the value.*to text, or exclude the column with columns="
+    error = f"'odd' is {value} in the row of {small.name}.t with id=2, .*{limit}.*{advice}"
+    small.after(f"ALTER TABLE t ADD odd {kind}; UPDATE t SET odd = '{value}' WHERE id = 2; INSERT INTO t VALUES (3)")
+    failure(export, error)
+    export_of(small, tmp_path, columns=["id", "v"]).run(until="latest")
+    assert exported(tmp_path) == bag_of(small.db, "SELECT id, v FROM t")
     small.after("UPDATE t SET odd = NULL")
-    assert export_of(small, tmp_path).run(until="latest").written == 2
+    export.run(until="latest")
+    assert exported(tmp_path) == bag_of(small.db, "TABLE t")
+    # The first failure was in a snapshot, and this one is in a merge.
+    small.after(f"UPDATE t SET odd = '{value}' WHERE id = 2")
+    failure(export, error)
+    small.after("ALTER TABLE t ALTER odd TYPE text")
+    export.run(until="latest")
+    assert exported(tmp_path) == bag_of(small.db, "TABLE t")
+
+
+def test_a_key_that_delta_lacks_can_only_be_changed(case: Case, tmp_path: Path) -> None:
+    case.db.table("t", "id timestamp PRIMARY KEY")
+    case.after("INSERT INTO t VALUES ('2026-01-01')")
+    export_of(case, tmp_path).run(until="latest")
+    case.after("INSERT INTO t VALUES ('infinity')")
+    failure(export_of(case, tmp_path), "with id=infinity, .*Change the value in the source$")
+    case.after("UPDATE t SET id = '9999-12-31' WHERE id = 'infinity'")
+    export_of(case, tmp_path).run(until="latest")
+    assert exported(tmp_path) == bag_of(case.db, "TABLE t")
+
+
+def test_the_names_suggested_for_an_ambiguous_table_work(case: Case, tmp_path: Path) -> None:
+    for schema in "ab":
+        case.db(f"CREATE SCHEMA {schema}")
+        case.db.table(f"{schema}.t", "id text PRIMARY KEY")
+        case.db(f"INSERT INTO {schema}.t VALUES ('{schema}')")
+    case.capture(["a.t", "b.t"]).run(until="latest")
+    [names] = re.findall("use (.*) or (.*)", failure(export_of(case, tmp_path), "several tables named t"))
+    for schema, name in zip("ab", sorted(names), strict=True):
+        case.cluster.export(f"{case.name}-lake", name, tmp_path, format="delta").run(until="latest")
+        assert exported(tmp_path) == queried(case.cluster, name) == as_bag([{"id": schema}])
+        sink = case.cluster.sink(f"{case.name}-{schema}", name, case.url, table=f"new_{schema}.copy")
+        follow(case, sink, "CREATE SCHEMA")
+        assert case.db(f"TABLE new_{schema}.copy") == [(schema,)]
+
+
+def test_running_the_capture_makes_its_table_available(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    small.capture().reset()
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="no tables until it runs"):
+        sink_of(small).run(until="latest")
+    small.after()
+    follow(small, sink_of(small), "CREATE TABLE")
+    with monkeypatch.context() as patch:
+        patch.setattr(job_tables, "PATIENCE", 0)
+        patch.setattr(RowFile, "take_part", None)
+        with pytest.raises(TypeError):
+            small.after("ALTER TABLE t ALTER v TYPE smallint USING v + 1")
+        failure(sink_of(small), "Retry after the capture has caught up")
+    small.after()
+    follow(small, sink_of(small))
+    assert small.db("TABLE copy ORDER BY id") == [(1, 2), (2, 3)]
+
+
+def test_changing_the_table_or_the_source_row_lets_the_sink_resume(small: Case) -> None:
+    small.db("CREATE TABLE copy (id int PRIMARY KEY, v int) PARTITION BY LIST (id)")
+    for id, remedy in [
+        (3, "CREATE TABLE low PARTITION OF copy FOR VALUES IN (1, 2, 3, 4)"),
+        (9, "UPDATE t SET id = 4 WHERE id = 9"),
+    ]:
+        small.after(f"INSERT INTO t VALUES ({id})")
+        failure(sink_of(small), "change the table or the source row")
+        small.after(remedy)
+        follow(small, sink_of(small))
+        assert small.db("TABLE copy ORDER BY id") == small.db("TABLE t ORDER BY id")
+
+
+def test_the_recommended_update_adopts_a_copied_table(small: Case) -> None:
+    follow(small, sink_of(small), "CREATE TABLE")
+    small.after("ALTER TABLE copy RENAME TO old; CREATE TABLE copy AS TABLE old; DELETE FROM t WHERE id = 1")
+    small.db(statement_in(failure(sink_of(small), "is not the one")).removesuffix(" instead"))
+    follow(small, sink_of(small))
+    assert small.db("TABLE copy") == [(2, 2)]
 
 
 def test_a_declared_schema_reads_captured_bytes_and_floats(small: Case, tmp_path: Path) -> None:
@@ -278,6 +364,7 @@ def test_a_second_role_is_told_its_grants(small: Case) -> None:
     small.db.server.admin(f"CREATE ROLE {small.name} LOGIN PASSWORD '{PASSWORD}'")
     url = small.url.replace("app:", f"{small.name}:")
     follow(small, small.cluster.sink(f"{small.name}-2", f"{small.name}.t", url, table="copy"), "strandline_keys")
+    assert small.db("TABLE copy ORDER BY id") == [(1, 1), (2, 2)]
 
 
 def test_running_replicas_never_show_half_a_transaction(small: Case, tmp_path: Path) -> None:

@@ -18,32 +18,8 @@ from strandline.postgres import _rows as rows, _target as target
 from strandline.postgres._sink_state import Checkpoint, Claim
 from support.advice import failure, follow_reset, statement_in
 from support.postgres import PASSWORD, Database
+from support.sinks import Case
 from support.waiting import until
-
-
-class Case:
-    """A topic and a sink with the name of the database, which writes the table `t`."""
-
-    def __init__(self, cluster: sl.Cluster, db: Database) -> None:
-        self.cluster, self.db, self.name = cluster, db, db.name
-
-    def send(self, *values: Any, key: Any = None) -> None:
-        with self.cluster.producer() as producer:
-            for value in values:
-                producer.send(self.name, value, key=key, partition=0)
-
-    def sink(self, **options: Any) -> sl.Sink:
-        return self.cluster.sink(self.name, self.name, self.db.url, table="t", **options)
-
-    def run(self, **options: Any) -> sl.PipelineStatus:
-        return self.sink(**options).run(until="latest")
-
-    def refuses(self, pattern: str, **options: Any) -> None:
-        with pytest.raises(sl.PipelineError, match=pattern):
-            self.run(**options)
-
-    def rows(self) -> list[tuple[Any, ...]]:
-        return self.db("SELECT * FROM t ORDER BY 1")
 
 
 @pytest.fixture
@@ -347,6 +323,7 @@ def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, capl
     assert "run ALTER TABLE child NO INHERIT" in caplog.text
     case.db("; ".join({statement_in(message) for message in caplog.messages if "run ALTER" in message}))
     assert case.run(key="id").written == 1
+    assert case.rows() == [(1, 1)]
 
 
 def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: pytest.LogCaptureFixture) -> None:
@@ -365,6 +342,10 @@ def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: py
     case.db(f"REVOKE INSERT ON strandline_rejected FROM {role}")
     other.run(until="latest")
     assert 'run GRANT INSERT ON "public"."strandline_rejected"' in caplog.text
+    case.db(statement_in(next(message for message in caplog.messages if "run GRANT" in message)))
+    case.send({"id": 2}, {"id": "y"})
+    assert other.run(until="latest").rejected == 1
+    assert case.rows() == [(1,), (2,)]
 
 
 def test_a_misspelt_field_is_named(case: Case, caplog: pytest.LogCaptureFixture) -> None:
@@ -372,6 +353,9 @@ def test_a_misspelt_field_is_named(case: Case, caplog: pytest.LogCaptureFixture)
     case.send({"id": 1, "email": "a"})
     case.run(columns={"id": "id", "email": "emial"})
     assert "no value for the field 'emial' of columns=, but the records have email" in caplog.text
+    case.send({"id": 2, "email": "b"})
+    case.run(columns={"id": "id", "email": "email"})
+    assert case.rows() == [(1, None), (2, "b")]
 
 
 def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> None:
@@ -395,6 +379,7 @@ def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> N
         live.wait(60)
     assert case.rows() == [(1, "a")]
     assert case.run(columns={"id": "id", "email": "contact"}, **copy).written == 1
+    assert case.rows() == [(1, "a")]
     capture.reset()
 
 
