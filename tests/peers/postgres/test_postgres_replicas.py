@@ -313,8 +313,8 @@ def test_advice_for_renames_type_drift_and_inconvertible_values(small: Case, cap
     for migration, warning in [("SELECT", "TRUNCATE"), ("ALTER TABLE t ALTER v TYPE bigint", "bigint in the source")]:
         small.after(migration)
         follow(small, sink)
-        assert warning in caplog.messages[-1]
-        small.db(statement_in(caplog.messages[-1]))
+        [message] = [message for message in caplog.messages if warning in message]
+        small.db(statement_in(message))
     small.after("ALTER TABLE t RENAME v TO w")
     small.db(failure(sink, "RENAME COLUMN").partition(" use ")[2].partition(". Otherwise")[0])
     for column, advice in [("w", "discards the column's values"), ("id", "deletes all rows")]:

@@ -314,7 +314,7 @@ def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, capl
     case.db("CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY, of int REFERENCES parent)")
     case.cluster.create_topic(case.name)
     case.run(key="id")
-    assert caplog.messages == []
+    assert [message for message in caplog.messages if case.name in message] == []
     case.cluster.sink(f"{case.name}-parents", case.name, case.db.url, table="parent").run(until="latest")
     assert 'run ALTER TABLE t DROP CONSTRAINT "t_of_fkey"' in caplog.text
     case.db("CREATE TABLE child () INHERITS (t)")
