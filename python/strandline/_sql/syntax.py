@@ -20,6 +20,8 @@ Node = dict[str, Any]
 _WORD = re.compile(r'"((?:[^"]|"")*)"|[\w$]+')
 # The start of any other token, except a text.
 _SIGN = re.compile(r"::|[<>=!]+|\S")
+# A quoted part of a type: an enum value, a type name, or a field name with the space that follows it.
+_QUOTED = re.compile(r"""'[^']*'|(?:"[^"]*")+ ?""")
 
 
 class Reads(NamedTuple):
@@ -144,7 +146,7 @@ def expression_sql(connection: Any, expression: Node) -> str:
 
 def type_sql(kind: Any) -> str:
     """Return a DuckDB type as the target of a cast. The type of a bare NULL is not a valid target."""
-    return str(kind).replace('"NULL"', "INTEGER")
+    return _QUOTED.sub(lambda quoted: "INTEGER" if quoted[0] == '"NULL"' else quoted[0], str(kind))
 
 
 def params_of(tree: Any, params: Any) -> dict[str, Any]:
