@@ -182,11 +182,12 @@ class LiveQuery:
             self._define(name, table.query(gathered=name in gathered))
 
     def read_ends(self) -> dict[tuple[str, int], int]:
-        """Return the offsets up to which the inputs have been read."""
-        offsets = {}
+        """Return the offsets up to which every input of a partition has been read."""
+        offsets: dict[tuple[str, int], int] = {}
         for table in self.inputs.values():
             for partition, (_, end) in table.ranges.items():
-                offsets[table.source.topic.name, partition] = end
+                key = (table.source.topic.name, partition)
+                offsets[key] = min(end, offsets.get(key, end))
         return offsets
 
     def take_read_count(self) -> int:

@@ -67,7 +67,12 @@ class ViewRunner(BaseRunner[ViewStatus]):
         """Record the resolved inputs. Topics in other clusters do not count toward the published lag."""
         sources = [source.source for source in query.inputs.values()]
         sources = [source for source in sources if source.topic.name in query.known_topics]
-        self._partitions = {source.topic.name: source.partitions for source in sources if source.partitions}
+        unrestricted = {source.topic.name for source in sources if not source.partitions}
+        partitions: dict[str, set[int]] = {}
+        for source in sources:
+            if source.topic.name not in unrestricted:
+                partitions.setdefault(source.topic.name, set()).update(source.partitions or ())
+        self._partitions = {topic: sorted(numbers) for topic, numbers in partitions.items()}
         self._inputs = sorted({source.topic.name for source in sources})
 
     def prepare(self) -> None:
@@ -90,6 +95,9 @@ class ViewRunner(BaseRunner[ViewStatus]):
         """Fence any other run, and commit a checkpoint without an owner or input positions."""
         self.prepare()
         if not topics.exists(self.client, self.name):
+            return
+        if not clear and stored.FORMAT.last(self.job, self.client) is None:
+            # There is nothing to forget, and a checkpoint would claim the topic.
             return
         timeout = longest_transaction(self.client)
         with closing(StateLog(self.job, self.client, stored.FORMAT, transaction_timeout_ms=timeout)) as log:
@@ -128,6 +136,8 @@ class ViewRunner(BaseRunner[ViewStatus]):
         """Load the inputs and the result with a new producer, and start refreshing."""
         self.ownership.check()
         with self._explained(), closing(self._resolved_query()) as query:
+            # Another program may have filled the result topic while the view waited for its inputs.
+            self.prepare()
             self._query = query
             self._note_inputs(query)
             inputs = [table.source.topic.name for table in query.inputs.values()]
@@ -151,10 +161,14 @@ class ViewRunner(BaseRunner[ViewStatus]):
 
 
 def _lag(query: LiveQuery, state: ViewState) -> int:
-    """Return the number of input records after a checkpoint."""
-    logs = {table.source.topic.name: table.source.since_start(table.source.log())[0] for table in query.inputs.values()}
-    lag = 0
-    for topic, log in logs.items():
+    """Return the number of input records after a checkpoint. A record that several inputs read counts once."""
+    lags: dict[tuple[str, int], int] = {}
+    for table in query.inputs.values():
+        topic = table.source.topic.name
         saved = state.get("offsets", {}).get(topic, {})
-        lag += topics.unread_records(Scan(log), {int(partition): offset for partition, offset in saved.items()})
-    return lag
+        log, _ = table.source.since_start(table.source.log())
+        for partition, first, end in log.ranges:
+            records = Scan(log.within([(partition, first, end)]))
+            unread = topics.unread_records(records, {partition: saved.get(str(partition), first)})
+            lags[topic, partition] = max(unread, lags.get((topic, partition), 0))
+    return sum(lags.values())

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._jobs import topics
 from strandline._jobs.registry import by_topic
 from strandline._sql.tables import NotReady
 from strandline.view import _results as results, _warnings as view_warnings
@@ -47,6 +48,9 @@ class Steps:
         self._is_first = True
         self._lacks_records = False
         self._state: ViewState = runner.ownership.load(log) or {}
+        if not self._state and topics.exists(log.client, self._spec.name):
+            # The first checkpoint claims the topic, which allows `delete(outputs=True)` to remove it.
+            log.check_compacted(self._spec.name)
         self._state["run"] = runner.id
         self._type_changes = view_warnings.TypeChanges(self._state.get("input_types", {}))
         log.commit(self._state)

@@ -94,6 +94,29 @@ def test_group_offsets_do_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
     assert cluster.topics() == ["billing", "orders"]
 
 
+def test_a_view_rejects_a_topic_that_was_filled_while_it_waited_for_an_input(cluster: sl.Cluster) -> None:
+    run = cluster.view("billing", "SELECT count(*) AS n FROM invoices").start()
+    cluster.create_topic("billing", cleanup_policy="compact")
+    with cluster.producer() as producer:
+        producer.send("billing", {"due": 5}, key="ada").result()
+        producer.send("invoices", {"due": 5}).result()
+    with pytest.raises(sl.JobError, match="no view has written"):
+        run.catch_up(timeout=60)
+    assert cluster.topic("billing").record_count == 1
+
+
+def test_a_rejected_run_or_a_reset_does_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
+    cluster.create_topic("billing")
+    view = cluster.view("billing", COUNT)
+    with pytest.raises(sl.JobError, match="it must be compact"):
+        view.run(until="latest")
+    view.reset()
+    with cluster.producer() as producer:
+        producer.send("billing", {"due": 5})
+    view.delete(outputs=True)
+    assert cluster.topics() == ["billing", "orders"]
+
+
 def test_an_output_is_not_deleted_under_a_running_reader(cluster: sl.Cluster) -> None:
     cluster.view("count", COUNT).run(until="latest")
     with cluster.view("copy", "FROM views.count").start(), pytest.raises(sl.JobError, match='job "copy" is reading'):

@@ -261,3 +261,34 @@ def test_untouched_sums_of_floats_are_not_written_again(cluster: sl.Cluster) -> 
         view.step()
         put(cluster, "orders", {1: order(7, 0.1)})  # type: ignore[arg-type]
         assert [key for key, _ in view.step()] == [{"customer": 7}]
+
+
+def test_a_struct_field_named_null_keeps_its_name_and_value(cluster: sl.Cluster) -> None:
+    query = "SELECT {'NULL': 1, 'missing': NULL} AS counts, [NULL] AS items, NULL AS nothing"
+    with stepped(cluster.view("v", query)) as view:
+        view.checked_step()
+
+
+@pytest.mark.parametrize(("partitions", "lag"), [([0], 2), (None, 3)])
+def test_lag_covers_every_scan_of_a_topic(cluster: sl.Cluster, partitions: list[int] | None, lag: int) -> None:
+    cluster.create_topic("orders", 3)
+    topic = cluster.topic("orders")
+    query = "SELECT count(*) AS n FROM a, b"
+    view = cluster.view("v", query, a=topic.scan(partitions=partitions), b=topic.scan(partitions=[1]))
+    view.run(until="latest")
+    for partition in range(3):
+        put(cluster, "orders", {partition: order("ada", 1)}, partition=partition)
+    assert view.status().lag == lag
+    assert cluster.jobs()[0]["lag"] == lag
+
+
+def test_a_record_is_lag_until_every_input_has_read_it(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    put(cluster, "orders", {1: order("ada", 1)})
+    with stepped(cluster.view("v", "SELECT count(*) AS n FROM orders a, latest.orders b")) as view:
+        # A record arrives after the first input has been polled.
+        first, _ = view.steps._query.inputs.values()
+        log = first.source.log()
+        monkeypatch.setattr(first.source, "log", lambda: log)
+        put(cluster, "orders", {2: order("bob", 1)})
+        view.step()
+        assert view.view.status().lag == 1
