@@ -157,7 +157,7 @@ impl Schemas {
         let write = |declared: &Declared| -> PyResult<PyResult<Vec<u8>>> {
             let mut out = Vec::with_capacity(512);
             out.extend_from_slice(declared.prefix());
-            let misfit = |problem| PyValueError::new_err(format!("the {what} does not fit its schema: {problem}"));
+            let misfit = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
             let mut warnings = Warnings::new();
             let written = objects::write(declared, value, Fit::Exact, &mut out, &mut warnings)?;
             if written.is_ok() && !warnings.is_empty() {
