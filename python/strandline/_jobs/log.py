@@ -22,7 +22,7 @@ from strandline._jobs import topics
 from strandline._jobs.display import printable
 from strandline._jobs.group import tag_legacy_offsets
 from strandline._jobs.health import RETRY
-from strandline._jobs.origins import topic_id
+from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.registry import STATUS_KEY, by_partition, by_topic
 from strandline._jobs.runner import OF_PRODUCER
 from strandline._jobs.topics import SETTLING, STATE_CONFIGS
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import DataDirTopic, Delivery, Topic, Transaction
+    from strandline.scan import Scan
     from strandline.types import CommittedOffset, TopicPartition
 
 # How often an idle job commits its group's offsets again, in seconds. Otherwise they would expire.
@@ -54,6 +55,8 @@ class State(TypedDict, total=False):
     positions: dict[str, dict[str, int]]
     # Whether each topic was new or empty when the job first used it. Deletion spares the others. A reset keeps this.
     started_empty: dict[str, bool]
+    # The IDs of those topics. Deletion also spares a topic that someone has recreated since.
+    output_ids: dict[str, str]
 
 
 StateT = TypeVar("StateT", bound=State)
@@ -164,6 +167,7 @@ class StateLog(Generic[StateT]):
         self._inputs = list(inputs)
         self._created: set[str] = set()
         self._started_empty: dict[str, bool] = {}
+        self._output_ids: dict[str, str] = {}
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._committed: dict[str, dict[int, int]] = {}
         # The same for the open transaction, and the deliveries of its single records.
@@ -176,11 +180,12 @@ class StateLog(Generic[StateT]):
         # The run whose positions are committed; a reset has none.
         self.runner: BaseRunner[Any] | None = None
         self.create(job.state_topic, partitions=1, config=STATE_CONFIGS)
-        self.state_topic_id = self._find_state_topic_id()
+        self.state_topic_id = topic_id(self._offsets_of(job.state_topic))
         # Checked before the producer fences whichever job has this name.
         checkpoint = _checkpoint_of(job, client)
         self.check_compacted(job.state_topic)
         self._started_empty = (checkpoint or {}).get("started_empty", {})
+        self._output_ids = (checkpoint or {}).get("output_ids", {})
         if checkpoint is not None and "positions" not in checkpoint and self._inputs:
             tag_legacy_offsets(client, job)
         with ExitStack() as stack:
@@ -197,9 +202,8 @@ class StateLog(Generic[StateT]):
         with self._clients, suppress(errors.KafkaError):
             self.abort()
 
-    def _find_state_topic_id(self) -> str:
-        topic = self.client.topic(self.job.state_topic)
-        return topic_id(topics.once_known(lambda: topic.scan(columns=["offset"]), self.pause))
+    def _offsets_of(self, topic: str) -> Scan:
+        return topics.once_known(lambda: self.client.topic(topic).scan(columns=["offset"]), self.pause)
 
     def check_compacted(self, topic: str) -> None:
         """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
@@ -217,14 +221,25 @@ class StateLog(Generic[StateT]):
         """
         if topic in self._created:
             return
-        if not topics.exists(self.client, topic):
+        is_new = not topics.exists(self.client, topic)
+        if is_new:
             factor = topics.replicas_like(self.client, self._inputs)
             self.client.create_topic(topic, replication_factor=factor, exist_ok=True, **options)
             topics.once_known(lambda: self.client.topic(topic).partitions, self.pause)
-            self._started_empty[topic] = True
-        elif topic not in self._started_empty and topic != self.job.state_topic:
-            self._started_empty[topic] = not any(self.client.topic(topic).latest_offsets())
+        if topic != self.job.state_topic:
+            self._record_use(topic, is_new=is_new)
         self._created.add(topic)
+
+    def _record_use(self, topic: str, *, is_new: bool) -> None:
+        """Record a topic's ID and, on first use, whether it is empty. A mirrored copy counts as the same topic."""
+        scan = self._offsets_of(topic)
+        current_id = topic_id(scan)
+        known_id = self._output_ids.get(topic)
+        if is_new:
+            self._started_empty[topic] = True
+        elif known_id != current_id and known_id not in lineage_of(self.client, scan).ids:
+            self._started_empty[topic] = not any(self.client.topic(topic).latest_offsets())
+        self._output_ids[topic] = current_id
 
     def forget(self, topic: str) -> None:
         """Forget what is known of a topic that was deleted."""
@@ -257,6 +272,7 @@ class StateLog(Generic[StateT]):
         state = self._format.last(self.job, self.client)
         saved: State = state or {}
         self._started_empty = saved.get("started_empty", {}) | self._started_empty
+        self._output_ids = saved.get("output_ids", {}) | self._output_ids
         return state
 
     @property
@@ -305,7 +321,12 @@ class StateLog(Generic[StateT]):
         """
         saved: State = state
         positions = saved.get("positions", {}) if offsets is None else by_topic(offsets)
-        common = State(positions=positions, started_empty=self._started_empty, format=self._format.written)
+        common = State(
+            positions=positions,
+            started_empty=self._started_empty,
+            output_ids=self._output_ids,
+            format=self._format.written,
+        )
         text = json.dumps({**state, **common}, separators=(",", ":"))
         commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)

@@ -117,6 +117,25 @@ def test_a_rejected_run_or_a_reset_does_not_give_a_view_a_topic(cluster: sl.Clus
     assert cluster.topics() == ["billing", "orders"]
 
 
+@pytest.mark.parametrize(
+    ("kind", "output", "runs_again"),
+    [("view", "billing", False), ("pipeline", "out", False), ("pipeline", "out", True)],
+)
+def test_an_output_that_was_recreated_for_other_data_is_not_deleted(
+    cluster: sl.Cluster, tmp_path: Path, kind: str, output: str, runs_again: bool
+) -> None:
+    billing = job(cluster, kind, tmp_path)
+    billing.run(until="latest")
+    cluster.topic(output).delete()
+    recreated = cluster.create_topic(output)
+    with cluster.producer() as producer:
+        producer.send(recreated, {"due": 5})
+    if runs_again:
+        billing.run(until="latest")
+    billing.delete(outputs=True)
+    assert set(cluster.topics()) == {"orders", output}
+
+
 def test_an_output_is_not_deleted_under_a_running_reader(cluster: sl.Cluster) -> None:
     cluster.view("count", COUNT).run(until="latest")
     with cluster.view("copy", "FROM views.count").start(), pytest.raises(sl.JobError, match='job "copy" is reading'):

@@ -1,6 +1,6 @@
 //! The parts of a checkpoint that describe its job. The Python package defines the complete formats.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -23,6 +23,8 @@ pub(super) struct Checkpoint {
     pub(super) owned: OwnedTopics,
     /// The topics that held no records before the job first used them.
     pub(super) started_empty: BTreeSet<String>,
+    /// The IDs that the job's topics had when it last used them.
+    pub(super) output_ids: BTreeMap<String, String>,
     /// An export's directory or URL, unless it may contain credentials.
     pub(super) target: Option<String>,
 }
@@ -48,6 +50,7 @@ impl Checkpoint {
             positions,
             owned: owned_topics(name, kind, &json),
             started_empty: started_empty(&json),
+            output_ids: Deserialize::deserialize(&json["output_ids"]).unwrap_or_default(),
             target: json["target"].as_str().filter(|target| !target.contains(['@', '?'])).map(str::to_owned),
         })
     }

@@ -43,7 +43,7 @@ pub struct Deletion {
     /// The job.
     pub job: Job,
     topics: Vec<String>,
-    /// Outputs that are kept although their deletion was requested, because they may hold records from before the job.
+    /// Outputs that are kept although their deletion was requested, because they may hold other programs' records.
     spared: Vec<String>,
     /// Watermark topics that other jobs still use. Their readers must stop waiting for this pipeline.
     shared_watermarks: Vec<String>,
@@ -52,7 +52,7 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    fn new(job: Job, others: &[Job], with_outputs: bool) -> Result<Deletion, DeleteError> {
+    fn new(job: Job, others: &[Job], recreated: &[String], with_outputs: bool) -> Result<Deletion, DeleteError> {
         let title = format!("{} {:?}", job.report.kind, job.name);
         if job.report.state.is_active() {
             let state = job.report.state.name();
@@ -68,6 +68,7 @@ impl Deletion {
         for output in &job.owned.outputs {
             // A view or capture replaces the whole content of its topics, whereas a pipeline appends.
             let is_own = job.report.kind != "pipeline" || job.started_empty.contains(output);
+            let is_own = is_own && !recreated.contains(output);
             if with_outputs && !is_own {
                 spared.push(output.clone());
             }
@@ -99,7 +100,9 @@ impl Deletion {
         }
         let mut rejected = job.owned.rejected.clone();
         if with_outputs {
-            topics.extend(rejected.take_if(|topic| job.started_empty.contains(topic.as_str())));
+            topics.extend(
+                rejected.take_if(|topic| job.started_empty.contains(topic.as_str()) && !recreated.contains(topic)),
+            );
         }
         Ok(Deletion { job, topics, spared, shared_watermarks, rejected })
     }
@@ -130,7 +133,14 @@ impl Admin {
             }
             let Some(index) = listing.jobs.iter().position(|job| job.name == name) else { return Ok(None) };
             let job = listing.jobs.remove(index);
-            Deletion::new(job, &listing.jobs, with_outputs).map(Some)
+            let view = self.network.view();
+            let mut recreated = Vec::new();
+            for (topic, known_id) in &job.output_ids {
+                if view.topics.get(topic.as_str()).is_some_and(|current| current.id.to_string() != *known_id) {
+                    recreated.push(topic.clone());
+                }
+            }
+            Deletion::new(job, &listing.jobs, &recreated, with_outputs).map(Some)
         })
     }
 
@@ -143,8 +153,8 @@ impl Admin {
             let Deletion { job, mut topics, spared, shared_watermarks, rejected } = deletion;
             for topic in spared {
                 tracing::warn!(
-                    "keeping topic {topic}, which may hold records from before job {}: delete the topic separately if \
-                     you do not need them",
+                    "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \
+                     separately if you do not need them",
                     job.name
                 );
             }

@@ -39,6 +39,8 @@ pub struct Job {
     pub(super) owned: OwnedTopics,
     #[serde(skip)]
     pub(super) started_empty: BTreeSet<String>,
+    #[serde(skip)]
+    pub(super) output_ids: BTreeMap<String, String>,
 }
 
 impl Job {
@@ -81,6 +83,7 @@ impl Job {
             topic_ids: status.topic_ids,
             owned: tail.owned(),
             started_empty: checkpoint.map(|checkpoint| checkpoint.started_empty.clone()).unwrap_or_default(),
+            output_ids: checkpoint.map(|checkpoint| checkpoint.output_ids.clone()).unwrap_or_default(),
         })
     }
 
