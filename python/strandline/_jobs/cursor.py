@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from strandline._jobs.topics import Ranges
     from strandline.scan import Scan
 
+ONLY_RETAINED = "only rows that the topic still contains will be restored"
+
 
 class Discontinuity(NamedTuple):
     """Why a job cannot resume from its position."""
@@ -35,7 +37,7 @@ class Discontinuity(NamedTuple):
 
     def advice(self, output: str) -> str:
         """Return the ways to recover a job that writes to `output`, such as "the table"."""
-        rebuild = f"reset(clear=True) to empty {output} and start over"
+        rebuild = f"reset(clear=True) to empty {output} and start over ({ONLY_RETAINED})"
         if self.restart is None:
             return f"call {rebuild}"
         return f"call reset(start={self.restart!r}) to keep the existing rows and resume there, or {rebuild}"

@@ -7,7 +7,7 @@ import base64
 import pyarrow as pa
 
 from strandline._base.arrow import empty_table
-from strandline.export._target import REBUILD
+from strandline.export._target import RELOCATE_OR_REBUILD
 
 # The note that `_schemas/columns.py` gives to a required field of a model.
 _REQUIRED = b"strandline.required"
@@ -60,7 +60,7 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
         if field.name in known.names and not _fits(known.field(field.name).type, field.type):
             earlier = known.field(field.name).type
             problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
-            raise ValueError(f"{problem}: declare the previous type, or {REBUILD}")
+            raise ValueError(f"{problem}: declare the previous type, or {RELOCATE_OR_REBUILD}")
     if rows.schema.equals(known) or not known.names:
         return rows
     return pa.concat_tables([empty_table(known), rows], promote_options="permissive")

@@ -13,7 +13,7 @@ from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._delta_types import delta_schema
 from strandline.export._keys import latest_rows
 from strandline.export._specs import DELETED
-from strandline.export._target import REBUILD, Overtaken, Target, visible
+from strandline.export._target import REBUILD, RELOCATE_OR_REBUILD, Overtaken, Target, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import InputCursor
@@ -60,7 +60,7 @@ class DeltaTarget(Target):
         saved = self.positions(state, lineage, partitions)
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if not self._is_blank and store.partition_columns != spec.folder_names:
-            advice = f"pass partition_by={self._partitioning_source()}, or {REBUILD}"
+            advice = f"pass partition_by={self._partitioning_source()}, or {RELOCATE_OR_REBUILD}"
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
         if startup == "position":
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
@@ -115,10 +115,10 @@ class DeltaTarget(Target):
         contents = self._store.mark("contents")
         if contents == Contents.TABLE:
             raise self.would_duplicate(f"{target} is the replica of a view or captured table", "earliest")
-        ends = cursor.log().positions
+        ends = {partition: self._store.mark(f"end/{partition}") or 0 for partition in cursor.log().ranges}
         has_same_end = self._store.mark("payload") == _payload_digest(cursor.last_records(ends))
         if contents == Contents.TOPIC and has_same_end and cursor.unread(ends):
-            problem = f"{target} already contains the topic's last records, exported from another cluster or topic"
+            problem = f"{target} already contains this topic's records, exported from another cluster or topic"
             raise self.would_duplicate(problem, "earliest")
 
     def _warn_of_foreign_change(self) -> None:
@@ -154,6 +154,7 @@ class DeltaTarget(Target):
         last_records = cursor.last_records(ends)
         marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
         marks["payload"] = _payload_digest(last_records)
+        marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.log().ranges}
         if rows is None:
             if not is_blank:
                 store.append(None, marks)

@@ -10,6 +10,7 @@ ORIGIN is the first id of the source topic.
 | `contents` | a `Contents`. Tables written by earlier releases lack it |
 | `digest` | `InputCursor.fingerprint` for a topic, or `Bookmark.digest` for a table |
 | `payload` | for a topic, the same digest without timestamps, to recognize the same data on a new cluster |
+| `end/PARTITION` | the offsets that `payload` refers to, under a name that does not depend on the origin |
 
 Crash: a commit contains its rows and its marks, or does not exist. It goes through the handle that has read the marks,
 so it fails if another process has committed them in the meantime.

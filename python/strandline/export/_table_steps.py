@@ -16,7 +16,7 @@ from strandline._sql.table_values import Converter
 from strandline._sql.table_version import Bookmark
 from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._table_rows import TableRows
-from strandline.export._target import REBUILD, visible
+from strandline.export._target import CLEAR, visible
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -111,7 +111,7 @@ class TableSteps:
         settings = self._state.get("settings", {})
         if not settings.get("key") or settings.get("topic") != version.table.topic:
             problem = f"{spec.target} contains the export of a topic, which a snapshot of {version.name} would replace"
-            raise ValueError(f"{problem}: choose an empty target, or {REBUILD}")
+            raise ValueError(f"{problem}: choose an empty target, or {CLEAR}")
 
     def _replicate(self, version: TableVersion, rows: TableRows) -> None:
         store = self._store

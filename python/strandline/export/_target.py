@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Literal
 
+from strandline._jobs.cursor import ONLY_RETAINED
 from strandline.export._specs import OWN
 
 if TYPE_CHECKING:
@@ -18,8 +19,10 @@ if TYPE_CHECKING:
 # What a run starts from: a checkpoint, nothing, `reset()`, or `reset(start=...)`.
 Startup = Literal["checkpoint", "new", "reset", "position"]
 
-REBUILD = "call reset(clear=True) to empty the target and start over"
+CLEAR = "call reset(clear=True) to empty the target and start over"
+REBUILD = f"{CLEAR} ({ONLY_RETAINED})"
 RELOCATE = "choose an empty target and call reset()"
+RELOCATE_OR_REBUILD = f"{RELOCATE}, which keeps the existing output. Alternatively, {REBUILD}"
 
 
 class Overtaken(Exception):
@@ -67,7 +70,7 @@ class Target(ABC):
 
     def would_duplicate(self, problem: str, restart: object) -> ValueError:
         """Return the error for a target that contains output which the checkpoint does not account for."""
-        keep = f"reset(start={restart!r}) to keep the existing rows and append from there"
+        keep = f"reset(start={restart!r}) to keep the existing rows and export from that position, accepting duplicates"
         return ValueError(f"{problem}, so rows could be duplicated or skipped: {REBUILD}, or {keep}")
 
     def warn_of_existing_rows(self) -> None:

@@ -16,7 +16,7 @@ from strandline.export import _columns as columns, _deletions as deletions, _fol
 from strandline.export._reader import NULL_KEY, STEP_BYTES, Reader
 from strandline.export._specs import OFFSET, PARTITION, STEPS_PER_FAILOVER
 from strandline.export._superseded import Superseded
-from strandline.export._target import REBUILD, RELOCATE, visible
+from strandline.export._target import RELOCATE, RELOCATE_OR_REBUILD, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
@@ -60,7 +60,7 @@ class TopicSteps:
         if not saved.get("fields") and not saved.get("is_table"):
             return
         # Clearing the target in one format would leave the files of the other.
-        advice = REBUILD if saved["settings"]["format"] == self._spec.format else RELOCATE
+        advice = RELOCATE_OR_REBUILD if saved["settings"]["format"] == self._spec.format else RELOCATE
         if saved.get("is_table"):
             problem = f"it replicated the table {saved['settings']['topic']}, but {self._spec.topic} is a topic"
             raise ValueError(f"{problem}: {advice}")

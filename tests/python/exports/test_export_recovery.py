@@ -41,6 +41,35 @@ def test_a_new_cluster_does_not_duplicate_rows(lake: Lake, argument: str) -> Non
     assert lake.column() == ([1, 1] if argument == "start" else [1])
 
 
+def test_a_new_cluster_with_additional_records_does_not_duplicate_rows(lake: Lake) -> None:
+    lake.send([1])
+    lake.run()
+    with sl.Cluster() as lake.cluster:
+        lake.topic = lake.cluster.create_topic(lake.topic.name, num_partitions=2)
+        lake.send([1, 2, 3])
+        failure(lake.export(), "could be duplicated")
+    assert lake.column() == [1]
+
+
+@pytest.mark.parametrize(
+    "change", [{"schema": {"n": pa.float64()}}, {"partition_by": sl.day("timestamp")}], ids=["type", "partitioning"]
+)
+def test_a_new_target_keeps_the_rows_of_expired_records(
+    lake: Lake, tmp_path_factory: pytest.TempPathFactory, change: dict[str, Any]
+) -> None:
+    lake.send([1])
+    lake.run()
+    lake.cluster.admin().delete_records({(lake.topic.name, 0): 1})
+    lake.send([2])
+    message = failure(lake.export(**change), "choose an empty target .*only rows that the topic still contains")
+    previous_target = lake.target
+    lake.target = tmp_path_factory.mktemp("relocated")
+    follow_reset(lake.export(**change), message, "")
+    assert lake.column() == [2]
+    lake.target = previous_target
+    assert lake.column() == [1]
+
+
 def test_a_new_cluster_appends_other_records_with_a_warning(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
     table.send([1])
     table.run()
