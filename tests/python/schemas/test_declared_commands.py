@@ -77,7 +77,7 @@ def test_a_day_number_warns_and_a_header_may_have_capitals(topic: Subject, tmp_p
     load = ["load", "-", "--format", "csv"]
     assert warnings("ID,Day\n1,2026-01-13\n", *load, "--key", "ID") == ""
     assert "field day has the number 46035" in warnings("id,day\n2,46035\n", *load)
-    assert warnings('{"id":3,"day":46035}\n' * 2, "produce").count("spreadsheet") == 1
+    assert warnings('{"id":3,"day":46035}\n' * 2, "produce").count("spreadsheets count from 1900") == 1
     assert [row["day"] for row in topic.rows()] == [dt.date(2026, 1, 13)] + [dt.date(2096, 1, 15)] * 3
 
 
