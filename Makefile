@@ -205,11 +205,11 @@ $(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BU
 	$(BIN)/python -m pip install -q --no-compile --group $* && touch $@
 
 $(DUCKDB): $(BUILDER)
-	$(BIN)/python -m pip install -q --upgrade --target $(@D) --group duckdb-iceberg && touch $@
+	$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --target $(@D) --group duckdb-iceberg && touch $@
 
 # These groups have other versions of packages in the virtual environment, so each has a folder of its own.
 $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
-	$(BIN)/python -m pip install -q --upgrade --no-compile --target $(@D) --group $* && touch $@
+	$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --no-compile --target $(@D) --group $* && touch $@
 
 # This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
 # tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.
