@@ -232,7 +232,7 @@ def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster
     assert run(cluster, "SELECT ts FROM events JOIN known ON id = ts ORDER BY ts", inputs=inputs, window=None) == [2, 3]
 
 
-@pytest.mark.parametrize("before", ["_find_state_topic_id", "load"])
+@pytest.mark.parametrize("before", ["_offsets_of", "load"])
 def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.MonkeyPatch, before: str) -> None:
     timeouts: dict[str, Any] = {"default_api_timeout_ms": 500, "request_timeout_ms": 500, "max_block_ms": 500}
     with sl.Cluster(isolation="process") as cluster, sl.connect(cluster.bootstrap_servers, **timeouts) as client:
