@@ -239,10 +239,10 @@ def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.Mon
         send(cluster, [1])
         broker, original = cluster.brokers[0], getattr(StepWriter, before)
 
-        def paused_once(store: StepWriter) -> Any:
+        def paused_once(store: StepWriter, *args: str) -> Any:
             monkeypatch.setattr(StepWriter, before, original)
             broker.pause()
-            return original(store)
+            return original(store, *args)
 
         monkeypatch.setattr(StepWriter, before, paused_once)
         monkeypatch.setattr(Runner, "pause", lambda *_: broker.resume())
