@@ -201,7 +201,7 @@ class Session:
         client = self.runner.client
         if not topics.exists(client, table.topic):
             self.steps.log.forget(table.topic)
-            self.steps.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
+        self.steps.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
         if (saved := self.steps.tables.get(table.title)) is None:
             return False
         scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
