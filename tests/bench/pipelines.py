@@ -155,7 +155,7 @@ def shares() -> dict[str, float]:
     with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
-            for label, rate in (("at rest", 0), ("at 100 rows a second", 100)):
+            for label, rate in (("idle", 0), ("at 100 rows/s", 100)):
                 # Only the last five seconds count, because the first ones use the rest that the job has saved.
                 for seconds in (3, 5):
                     cpu, began = time.process_time(), time.perf_counter()
