@@ -17,7 +17,7 @@ pub(super) const THREADS: Support = NoEffect("thread counts are based on the num
 const CHECKPOINTS: Support = NoEffect("log.flush.offset.checkpoint.interval.ms controls all checkpoints");
 /// The only replica selector that Kafka includes.
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
-const RECEIVE_BUFFERS: Support = NoEffect("the operating system sizes receive buffers");
+const RECEIVE_BUFFERS: Support = NoEffect("the operating system chooses the buffer size");
 
 keys! {
     /// The broker keys that are supported, or accepted without effect for a given reason.
@@ -48,33 +48,34 @@ keys! {
     /// Addresses (`host:port`) used to discover the controller quorum. The initial voters are set when the data
     /// directories are formatted.
     CONTROLLER_QUORUM_BOOTSTRAP_SERVERS: List = "controller.quorum.bootstrap.servers", (""), Any, High, Honoured;
-    /// Whether a controller automatically joins the quorum as a voter, replacing any voter with the same node ID and a
-    /// different data directory.
+    /// Whether a controller automatically joins the quorum as a voter. It replaces any voter that has the same node ID
+    /// but a different data directory.
     CONTROLLER_QUORUM_AUTO_JOIN_ENABLE: Bool = "controller.quorum.auto.join.enable", (false), Any, Low, Honoured;
-    /// How long controllers wait for an unresponsive quorum leader before electing a new one. The effective default is
-    /// 300 ms.
+    /// How long controllers wait for an unresponsive quorum leader before electing a new one. If unset, Strandline uses
+    /// 300 ms instead of the default shown.
     CONTROLLER_QUORUM_FETCH_TIMEOUT_MS: IntMs = "controller.quorum.fetch.timeout.ms", (2 * SECOND), AtLeast(0), High, Honoured;
-    /// Maximum random delay between the fetch timeout and the start of an election. The effective default is 150 ms.
+    /// Maximum random delay before an election starts, after `controller.quorum.fetch.timeout.ms` expires. If unset,
+    /// Strandline uses 150 ms instead of the default shown.
     CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS: IntMs = "controller.quorum.election.timeout.ms", (SECOND), AtLeast(0), High, Honoured;
     /// The broker's rack, for rack-aware clients.
     BROKER_RACK: Option<Text> = "broker.rack", (null), Any, Medium, Honoured;
     /// Enables follower fetching: consumers read from a replica in their rack, and fall back to the leader.
     REPLICA_SELECTOR_CLASS: Option<Text> = "replica.selector.class", (null), OneOf(&[RACK_AWARE]), Medium, Honoured;
 
-    /// Starts the Confluent-compatible schema registry at `http://host:port`, or at `NAME://host:port` with the named
-    /// listener's TLS and authentication settings. Strandline only.
+    /// Address on which to serve the Confluent-compatible schema registry, as `http://host:port`. Use
+    /// `NAME://host:port` to apply the TLS and authentication settings of listener `NAME`. Strandline only.
     SCHEMA_REGISTRY_LISTENER: Option<Text> = "schema.registry.listener", (null), Any, Medium, Honoured;
 
     /// Location of remote segments and Iceberg tables: a directory, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or
     /// `az://CONTAINER/PATH`. Strandline only.
     OBJECT_STORE_URL: Option<Text> = "object.store.url", (null), Any, Medium, Honoured;
-    /// Comma-separated `name=value` options for the object store, such as `aws_region`. Names match polars and the
-    /// environment variables. Update this key to rotate credentials. Strandline only.
+    /// Comma-separated `name=value` options for the object store, such as `aws_region`. Options have the same names as
+    /// in polars and in environment variables. Update this key to rotate credentials. Strandline only.
     OBJECT_STORE_OPTIONS: Option<Password> = "object.store.options", (null), Any, Medium, Honoured, ClusterWide;
 
     /// Whether topics can use tiered storage (`remote.storage.enable`). Requires `object.store.url`.
     REMOTE_LOG_STORAGE_SYSTEM_ENABLE: Bool = "remote.log.storage.system.enable", (false), Any, Medium, Honoured;
-    /// How often the broker checks for remote segments to upload or delete.
+    /// How often the broker checks for segments to upload and remote segments to delete.
     REMOTE_LOG_MANAGER_TASK_INTERVAL_MS: Ms = "remote.log.manager.task.interval.ms", (30 * SECOND), AtLeast(1), Low, Honoured;
     /// Maximum segment upload rate.
     REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND: Long = "remote.log.manager.copy.max.bytes.per.second", (i64::MAX), AtLeast(1), Medium,
@@ -115,17 +116,17 @@ keys! {
     /// Threads that delete expired segments from the object store.
     REMOTE_LOG_MANAGER_EXPIRATION_THREAD_POOL_SIZE: Int = "remote.log.manager.expiration.thread.pool.size", (10), AtLeast(1), Medium, THREADS;
 
-    /// Starts the Iceberg REST catalog at `http://host:port`, or at `NAME://host:port` with the named listener's TLS
-    /// and authentication settings. Strandline only.
+    /// Address on which to serve the Iceberg REST catalog, as `http://host:port`. Use `NAME://host:port` to apply the
+    /// TLS and authentication settings of listener `NAME`. Strandline only.
     ICEBERG_CATALOG_LISTENER: Option<Text> = "iceberg.catalog.listener", (null), Any, Medium, Honoured;
-    /// Comma-separated `name=value` options that the Iceberg catalog sends to readers, such as `s3.endpoint`, or a
-    /// read-only user's `s3.access-key-id` and `s3.secret-access-key`. Strandline only.
+    /// Comma-separated `name=value` options that the Iceberg catalog sends to readers, such as `s3.endpoint`. To share
+    /// read-only credentials, include `s3.access-key-id` and `s3.secret-access-key`. Strandline only.
     ICEBERG_CATALOG_CLIENT_OPTIONS: Option<Password> = "iceberg.catalog.client.options", (null), Any, Medium, Honoured,
         ClusterWide;
     /// URL of an external Iceberg REST catalog that also receives every table commit. Strandline only.
     ICEBERG_REST_CATALOG_URL: Option<Text> = "iceberg.rest.catalog.url", (null), Any, Medium, Honoured;
-    /// Comma-separated `name=value` options for the external catalog: `warehouse`, `namespace`, `token` or
-    /// `credential`, `replaces` and `ssl.*`. Strandline only.
+    /// Comma-separated `name=value` options for the external catalog: `warehouse`, `namespace`, `replaces`, `ssl.*`,
+    /// and either `token` or `credential`. Strandline only.
     ICEBERG_REST_CATALOG_OPTIONS: Option<Password> = "iceberg.rest.catalog.options", (null), Any, Medium, Honoured,
         ClusterWide;
 
@@ -138,11 +139,12 @@ keys! {
     MAX_CONNECTIONS_PER_IP: Int = "max.connections.per.ip", (i32::MAX as i64), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Overrides for `max.connections.per.ip`, as comma-separated `address:limit` pairs.
     MAX_CONNECTIONS_PER_IP_OVERRIDES: Text = "max.connections.per.ip.overrides", (""), Any, Medium, Honoured, ClusterWide;
-    /// Maximum number of new connections per second. The broker allows a burst of ten seconds' worth before throttling.
+    /// Maximum number of new connections per second. By default, the broker allows a burst of ten times this number
+    /// before throttling.
     MAX_CONNECTION_CREATION_RATE: Int = "max.connection.creation.rate", (i32::MAX as i64), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Idle time after which a connection is closed.
     CONNECTIONS_MAX_IDLE_MS: Ms = "connections.max.idle.ms", (10 * MINUTE), Any, Medium, Honoured;
-    /// Maximum request size. A larger request closes the connection.
+    /// Maximum request size. The broker closes any connection that sends a larger request.
     SOCKET_REQUEST_MAX_BYTES: Bytes = "socket.request.max.bytes", (100 * MIB), AtLeast(1), High, Honoured;
     /// Maximum total size of in-flight requests. At the limit, the broker applies backpressure by pausing socket reads.
     /// Must be at least `socket.request.max.bytes`.
@@ -151,7 +153,7 @@ keys! {
     QUEUED_MAX_REQUESTS: Int = "queued.max.requests", (500), AtLeast(1), High, NoEffect("there is no shared request queue");
     /// Maximum number of pending connections.
     SOCKET_LISTEN_BACKLOG_SIZE: Int = "socket.listen.backlog.size", (50), AtLeast(1), Medium, NoEffect("the system default is used");
-    /// Socket send buffer size. -1 uses the operating system default.
+    /// Socket send buffer size. Set to -1 to use the operating system default.
     SOCKET_SEND_BUFFER_BYTES: Bytes = "socket.send.buffer.bytes", (100 * KIB), Any, High, Honoured;
     /// Socket receive buffer size.
     SOCKET_RECEIVE_BUFFER_BYTES: Bytes = "socket.receive.buffer.bytes", (100 * KIB), Any, High, RECEIVE_BUFFERS;
@@ -168,28 +170,30 @@ keys! {
 
     /// Data directory, used if `log.dirs` is not set.
     LOG_DIR: List = "log.dir", ("/tmp/kafka-logs"), Any, High, Honoured;
-    /// Data directories. Only one is supported. With an object store URL, all segment sizes default to 16 MiB and
-    /// `object.store.url` defaults to the `store` subdirectory.
+    /// The data directory (only one is supported). If it is an object store URL, all segment sizes default to 16 MiB
+    /// and `object.store.url` defaults to the `store` subdirectory.
     LOG_DIRS: Option<List> = "log.dirs", (null), Any, High, Honoured;
-    /// Parent directory of the local cache, when the data directory is in an object store. Defaults to the temporary
-    /// directory. Strandline only.
+    /// Parent directory of the local cache. Used only when the data directory is in an object store. Defaults to the
+    /// temporary directory. Strandline only.
     BUCKET_CACHE_DIR: Option<Text> = "bucket.cache.dir", (null), Any, Medium, Honoured;
     /// Maximum size of the cache in `bucket.cache.dir`. The least recently used files are evicted first. Strandline
     /// only.
     BUCKET_CACHE_BYTES: LongBytes = "bucket.cache.bytes", (4 * GIB), AtLeast(0), Medium, Honoured;
-    /// Average interval between writes to an object store data directory, under a steady load of small records. Higher
-    /// values reduce cost and increase latency. Strandline only.
+    /// Average time between writes when the data directory is in an object store. Short bursts and large writes are not
+    /// delayed. Higher values reduce cost and increase latency. Strandline only.
     BUCKET_JOURNAL_INTERVAL_MS: IntMs = "bucket.journal.interval.ms", (250), AtLeast(0), Medium, Honoured;
-    /// How long a broker retries a write to its object store data directory before shutting down. Strandline only.
+    /// When the data directory is in an object store, how long the broker retries a failed write before shutting down.
+    /// Strandline only.
     BUCKET_TIMEOUT_MS: IntMs = "bucket.timeout.ms", (100 * SECOND), AtLeast(1), Medium, Honoured;
-    /// Set to the data directory or `*` to stop assigning new replicas to this broker. Existing replicas stay.
+    /// Prevents new replicas from being assigned to this broker when set to `*` or the data directory's path. Existing
+    /// replicas are not moved.
     CORDONED_LOG_DIRS: List = "cordoned.log.dirs", (""), Any, Medium, Honoured, PerBroker;
     /// Directory of the metadata log.
     METADATA_LOG_DIR: Option<Text> = "metadata.log.dir", (null), Any, High, NoEffect("the metadata log is in the data directory");
     /// Amount of new metadata that triggers a metadata snapshot.
     METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS: LongBytes = "metadata.log.max.record.bytes.between.snapshots", (20 * MIB), AtLeast(1),
         High, Honoured;
-    /// Maximum time between metadata snapshots, if the metadata has changed. 0 disables time-based snapshots.
+    /// Maximum time between metadata snapshots, if the metadata has changed. Set to 0 to disable time-based snapshots.
     METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS: Ms = "metadata.log.max.snapshot.interval.ms", (HOUR), AtLeast(0), High, Honoured;
 
     // Topics.
@@ -198,10 +202,11 @@ keys! {
     NUM_PARTITIONS: Int = "num.partitions", (1), AtLeast(1), Medium, Honoured;
     /// Default replication factor for new topics.
     DEFAULT_REPLICATION_FACTOR: Int = "default.replication.factor", (1), Any, Medium, Honoured;
-    /// Whether a metadata request creates a missing topic, if the client allows it.
+    /// Whether the broker creates a missing topic when a client requests its metadata. The client must also allow
+    /// automatic creation.
     AUTO_CREATE_TOPICS_ENABLE: Bool = "auto.create.topics.enable", (true), Any, High, Honoured;
-    /// Whether a metadata request waits for the topic it creates. If false, the broker returns
-    /// `UNKNOWN_TOPIC_OR_PARTITION` like Apache Kafka, and the client retries. Strandline only.
+    /// Whether a metadata request waits for automatic topic creation to finish. If false, the broker returns
+    /// `UNKNOWN_TOPIC_OR_PARTITION`, as Apache Kafka does, and the client retries. Strandline only.
     AUTO_CREATE_TOPICS_WAIT: Bool = "auto.create.topics.wait", (true), Any, Low, Honoured;
     /// Whether topics may be deleted.
     DELETE_TOPIC_ENABLE: Bool = "delete.topic.enable", (true), Any, High, Honoured;
@@ -274,8 +279,8 @@ keys! {
     /// Amount of recently written data to keep in the page cache on Linux. Older pages are evicted once they are on
     /// disk and readers have moved past them. Strandline only.
     LOG_PAGE_CACHE_BYTES: LongBytes = "log.page.cache.bytes", (1 << 30), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured;
-    /// Disk space reserved for metadata, commits and deletions. The node rejects records when less is free. The default
-    /// is capped at 1/16 of the volume. Strandline only.
+    /// Disk space reserved for metadata, commits and deletions. The node rejects records when free space falls below
+    /// this value. The default is capped at 1/16 of the disk size. Strandline only.
     LOG_DIR_RESERVE_BYTES: LongBytes = "log.dir.reserve.bytes", (64 << 20), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default `preallocate` for topics.
     LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, Support::NotYet, ClusterWide;
@@ -304,18 +309,18 @@ keys! {
 
     /// How often the broker checks for segments to delete.
     LOG_RETENTION_CHECK_INTERVAL_MS: Ms = "log.retention.check.interval.ms", (5 * MINUTE), AtLeast(1), Medium, Honoured;
-    /// Delay before the first retention check, which deletes only records from earlier runs of the broker.
+    /// Delay between startup and the first retention check. This check applies only to records written before startup.
     LOG_INITIAL_TASK_DELAY_MS: Ms = "log.initial.task.delay.ms", (30 * SECOND), AtLeast(0), Low, Honoured;
-    /// How often the recovery points are written.
+    /// How often the broker saves each log's recovery point, the offset where crash recovery starts.
     LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS: IntMs = "log.flush.offset.checkpoint.interval.ms", (MINUTE), AtLeast(0), High, Honoured;
     /// How often the log start offsets are written.
     LOG_FLUSH_START_OFFSET_CHECKPOINT_INTERVAL_MS: IntMs = "log.flush.start.offset.checkpoint.interval.ms", (MINUTE), AtLeast(0), High,
         CHECKPOINTS;
     /// Whether log compaction runs.
     LOG_CLEANER_ENABLE: Bool = "log.cleaner.enable", (true), Any, Medium, Honoured;
-    /// How long the cleaner waits if there is nothing to clean.
+    /// How long the log cleaner sleeps when no log needs compaction.
     LOG_CLEANER_BACKOFF_MS: Ms = "log.cleaner.backoff.ms", (15 * SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
-    /// Memory for deduplicating keys during compaction. A log whose keys do not fit requires several passes.
+    /// Memory for deduplicating keys during compaction. If a log's keys do not fit, compaction takes several passes.
     LOG_CLEANER_DEDUPE_BUFFER_SIZE: LongBytes = "log.cleaner.dedupe.buffer.size", (128 * MIB), Any, Medium, Honoured, ClusterWide;
     /// Threads that clean logs.
     LOG_CLEANER_THREADS: Int = "log.cleaner.threads", (1), AtLeast(0), Medium, THREADS, ClusterWide;
@@ -358,7 +363,7 @@ keys! {
     /// How long an offset commit waits for replication.
     OFFSETS_COMMIT_TIMEOUT_MS: IntMs = "offsets.commit.timeout.ms", (5 * SECOND), AtLeast(1), High, Honoured;
     /// Read buffer size for loading offsets.
-    OFFSETS_LOAD_BUFFER_SIZE: Bytes = "offsets.load.buffer.size", (5 * MIB), AtLeast(1), High, NoEffect("offsets are loaded from the mapped log");
+    OFFSETS_LOAD_BUFFER_SIZE: Bytes = "offsets.load.buffer.size", (5 * MIB), AtLeast(1), High, NoEffect("offsets are read through a memory map");
     /// The group protocols that the broker accepts.
     GROUP_COORDINATOR_REBALANCE_PROTOCOLS: List = "group.coordinator.rebalance.protocols", ("classic,consumer,streams"),
         OneOf(&["classic", "consumer", "share", "streams"]), Medium, Honoured;
@@ -393,8 +398,8 @@ keys! {
 
     // Accepted because Kafka's sample files set them.
 
-    /// Whether a broker transfers partition leadership before it stops. Otherwise, failover waits until its session
-    /// expires.
+    /// Whether a broker transfers partition leadership before it stops. If false, failover waits until the broker's
+    /// session expires.
     CONTROLLED_SHUTDOWN_ENABLE: Bool = "controlled.shutdown.enable", (true), Any, Medium, Honoured;
     /// Whether the controller moves leadership back to the preferred replicas.
     AUTO_LEADER_REBALANCE_ENABLE: Bool = "auto.leader.rebalance.enable", (true), Any, High, Honoured;
@@ -406,9 +411,10 @@ keys! {
     REPLICA_LAG_TIME_MAX_MS: Ms = "replica.lag.time.max.ms", (30 * SECOND), Any, High, Honoured;
     /// Maximum bytes per partition in a follower fetch.
     REPLICA_FETCH_MAX_BYTES: Bytes = "replica.fetch.max.bytes", (MIB), AtLeast(0), Medium, Honoured;
-    /// Minimum bytes for a follower fetch to return before `replica.fetch.wait.max.ms`.
+    /// Minimum size of a follower fetch response. The leader waits up to `replica.fetch.wait.max.ms` for this much
+    /// data.
     REPLICA_FETCH_MIN_BYTES: Bytes = "replica.fetch.min.bytes", (1), Any, High, Honoured;
-    /// How long the leader waits for `replica.fetch.min.bytes`.
+    /// How long the leader waits for `replica.fetch.min.bytes` of data.
     REPLICA_FETCH_WAIT_MAX_MS: IntMs = "replica.fetch.wait.max.ms", (500), Any, High, Honoured;
     /// Maximum size of a follower fetch response.
     REPLICA_FETCH_RESPONSE_MAX_BYTES: Bytes = "replica.fetch.response.max.bytes", (10 * MIB), AtLeast(0), Medium, Honoured;
@@ -416,18 +422,19 @@ keys! {
     REPLICA_FETCH_BACKOFF_MS: IntMs = "replica.fetch.backoff.ms", (SECOND), AtLeast(0), Medium, Honoured;
     /// How long a follower waits for a response.
     REPLICA_SOCKET_TIMEOUT_MS: IntMs = "replica.socket.timeout.ms", (30 * SECOND), Any, High, Honoured;
-    /// Maximum bytes per second sent to out-of-sync followers for the replicas in
+    /// Maximum rate at which leaders send to out-of-sync followers, in bytes per second. Applies to the replicas in
     /// `leader.replication.throttled.replicas`.
     LEADER_REPLICATION_THROTTLED_RATE: LongBytes = "leader.replication.throttled.rate", (i64::MAX), AtLeast(0), Medium, Honoured,
         OnlyWhileRunning;
-    /// Maximum bytes per second fetched for the replicas in `follower.replication.throttled.replicas`.
+    /// Maximum rate at which followers fetch, in bytes per second. Applies to the replicas in
+    /// `follower.replication.throttled.replicas`.
     FOLLOWER_REPLICATION_THROTTLED_RATE: LongBytes = "follower.replication.throttled.rate", (i64::MAX), AtLeast(0), Medium, Honoured,
         OnlyWhileRunning;
     /// Rate limit for moving replicas between log directories.
     REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND: LongBytes = "replica.alter.log.dirs.io.max.bytes.per.second", (i64::MAX),
         AtLeast(0), Medium, NoEffect("a broker has one data directory"), OnlyWhileRunning;
-    /// Number of windows used to measure client quotas. An idle client can burst up to the combined quota of all but
-    /// one window.
+    /// Number of windows used to measure client quotas. An idle client can save the unused quota of up to
+    /// `quota.window.num - 1` windows for a burst.
     QUOTA_WINDOW_NUM: Int = "quota.window.num", (11), AtLeast(1), Low, Honoured;
     /// Duration of each client quota window.
     QUOTA_WINDOW_SIZE_SECONDS: Int = "quota.window.size.seconds", (1), AtLeast(1), Low, Honoured;
@@ -465,11 +472,12 @@ keys! {
     /// How often expired transactional IDs are removed.
     TRANSACTION_REMOVE_EXPIRED_CLEANUP_INTERVAL_MS: IntMs = "transaction.remove.expired.transaction.cleanup.interval.ms", (HOUR),
         AtLeast(1), Low, Honoured;
-    /// Whether a transaction's first write to a partition is verified with the coordinator, even for older clients.
+    /// Whether the leader verifies that a partition was added to a transaction before accepting the first write.
+    /// Affects only older clients: with Produce v12 or later, the leader always contacts the coordinator.
     TRANSACTION_PARTITION_VERIFICATION_ENABLE: Bool = "transaction.partition.verification.enable", (true), Any, Low, Honoured, ClusterWide;
     /// Read buffer size for loading transactions.
     TRANSACTION_STATE_LOG_LOAD_BUFFER_SIZE: Bytes = "transaction.state.log.load.buffer.size", (5 * MIB), AtLeast(1), High,
-        NoEffect("transactions are loaded from the mapped log");
+        NoEffect("transactions are read through a memory map");
     /// Idle time after which a transactional ID expires.
     TRANSACTIONAL_ID_EXPIRATION_MS: IntMs = "transactional.id.expiration.ms", (7 * DAY), AtLeast(1), High, Honoured;
 }

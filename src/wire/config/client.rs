@@ -8,7 +8,7 @@ use Support::{Honoured, NoEffect};
 use super::key::{Range, Support, keys, not_yet};
 use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
 
-const SYSTEM_BUFFERS: Support = NoEffect("the operating system sizes socket buffers");
+const SYSTEM_BUFFERS: Support = NoEffect("the operating system chooses the buffer size");
 const NO_METRICS: Support = NoEffect("the client does not collect these metrics");
 const BOOTSTRAPS: Support = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
 /// The reason for keys that name Java code which only observes.
@@ -74,8 +74,8 @@ not_yet! {
     /// Keys of every client that are not supported yet, except those for security.
     Client REST;
 
-    /// Providers that substitute variables in config values. Only `strandline serve` supports them (env, file and
-    /// directory).
+    /// Providers that substitute variables in config values. Only `strandline serve` supports providers: `env`, `file`
+    /// and `directory`.
     "config.providers" List ("");
     /// Java classes that report metrics.
     "metric.reporters" List ("org.apache.kafka.common.metrics.JmxReporter") => OBSERVERS;
@@ -91,8 +91,8 @@ pub mod producer {
 
         /// Acknowledgements required for a write: all in-sync replicas (`all` or -1), the leader (1) or none (0).
         ACKS: Text = "acks", ("all"), OneOf(&["all", "-1", "0", "1"]), High, Honoured;
-        /// Prevents retries from duplicating or reordering records. Requires `acks=all`, retries and at most 5
-        /// in-flight requests.
+        /// Prevents retries from duplicating or reordering records. Requires `acks=all`, `retries` above 0, and at most
+        /// 5 in-flight requests.
         ENABLE_IDEMPOTENCE: Bool = "enable.idempotence", (true), Any, High, Honoured;
         /// The size at which a batch is sent.
         BATCH_SIZE: Bytes = "batch.size", (16 * KIB), AtLeast(0), Medium, Honoured;
@@ -103,7 +103,7 @@ pub mod producer {
         BUFFER_MEMORY: LongBytes = "buffer.memory", (32 * MIB), AtLeast(0), High, Honoured;
         /// How long `send` may block.
         MAX_BLOCK_MS: Ms = "max.block.ms", (MINUTE), AtLeast(0), Medium, Honoured;
-        /// Maximum size of a request, and of an uncompressed record.
+        /// Maximum request size. Also limits each record's uncompressed size.
         MAX_REQUEST_SIZE: Bytes = "max.request.size", (MIB), AtLeast(0), Medium, Honoured;
         /// Compression codec for batches.
         COMPRESSION_TYPE: Text = "compression.type", ("none"), OneOf(&["none", "gzip", "snappy", "lz4", "zstd"]), High, Honoured;
@@ -113,7 +113,7 @@ pub mod producer {
         COMPRESSION_LZ4_LEVEL: Int = "compression.lz4.level", (9), Between(1, 17), Medium, NoEffect("only one lz4 level is implemented");
         /// Compression level for zstd.
         COMPRESSION_ZSTD_LEVEL: Int = "compression.zstd.level", (3), Between(-131_072, 22), Medium, Honoured;
-        /// Maximum number of retries, within the delivery or API timeout.
+        /// Maximum number of retries. Retrying also stops when `delivery.timeout.ms` expires.
         RETRIES: Int = "retries", (i32::MAX as i64), AtLeast(0), High, Honoured;
         /// Time allowed to deliver a record after `send`. Must be at least `linger.ms` plus `request.timeout.ms`.
         DELIVERY_TIMEOUT_MS: IntMs = "delivery.timeout.ms", (2 * MINUTE), AtLeast(0), Medium, Honoured;
@@ -167,9 +167,9 @@ pub mod consumer {
         PARTITION_ASSIGNMENT_STRATEGY: List = "partition.assignment.strategy", ("range,cooperative-sticky"), Any, Medium, Honoured;
         /// Where to start when the committed offset is missing or out of range.
         AUTO_OFFSET_RESET: Text = "auto.offset.reset", ("latest"), OneOfOrPrefix(&["latest", "earliest", "none"], "by_duration:"), Medium, Honoured;
-        /// Whether to commit the offsets of returned records periodically.
+        /// Whether to periodically commit the offsets of records returned to the application.
         ENABLE_AUTO_COMMIT: Bool = "enable.auto.commit", (true), Any, Medium, Honoured;
-        /// How often offsets are committed if `enable.auto.commit` is set.
+        /// How often offsets are committed if `enable.auto.commit` is true.
         AUTO_COMMIT_INTERVAL_MS: IntMs = "auto.commit.interval.ms", (5 * SECOND), AtLeast(0), Low, Honoured;
         /// A member that sends no heartbeat for this long is removed.
         SESSION_TIMEOUT_MS: IntMs = "session.timeout.ms", (45 * SECOND), AtLeast(1), High, Honoured;
@@ -179,9 +179,9 @@ pub mod consumer {
         MAX_POLL_INTERVAL_MS: IntMs = "max.poll.interval.ms", (5 * MINUTE), AtLeast(1), Medium, Honoured;
         /// Maximum number of records returned by one poll.
         MAX_POLL_RECORDS: Int = "max.poll.records", (500), AtLeast(1), Medium, Honoured;
-        /// Minimum bytes for a fetch to return before `fetch.max.wait.ms`.
+        /// Minimum size of a fetch response. The broker waits up to `fetch.max.wait.ms` for this much data.
         FETCH_MIN_BYTES: Bytes = "fetch.min.bytes", (1), AtLeast(0), High, Honoured;
-        /// How long the broker waits for `fetch.min.bytes`.
+        /// How long the broker waits for `fetch.min.bytes` of data.
         FETCH_MAX_WAIT_MS: IntMs = "fetch.max.wait.ms", (500), AtLeast(0), Low, Honoured;
         /// Maximum size of a fetch response.
         FETCH_MAX_BYTES: Bytes = "fetch.max.bytes", (50 * MIB), AtLeast(0), Medium, Honoured;
@@ -193,7 +193,7 @@ pub mod consumer {
         CHECK_CRCS: Bool = "check.crcs", (true), Any, Low, Honoured;
         /// The consumer's rack, used to fetch from a nearby replica.
         CLIENT_RACK: Text = "client.rack", (""), Any, Low, Honoured;
-        /// Whether subscribing creates a missing topic, if the broker allows it.
+        /// Whether subscribing to a missing topic creates it, provided that the broker allows it.
         ALLOW_AUTO_CREATE_TOPICS: Bool = "allow.auto.create.topics", (true), Any, Medium, Honoured;
         /// Whether pattern subscriptions exclude internal topics.
         EXCLUDE_INTERNAL_TOPICS: Bool = "exclude.internal.topics", (true), Any, Medium, Honoured;
@@ -224,7 +224,7 @@ pub mod admin {
 
         /// Timeout for calls that do not specify one.
         DEFAULT_API_TIMEOUT_MS: IntMs = "default.api.timeout.ms", (MINUTE), AtLeast(0), Medium, Honoured;
-        /// Maximum number of retries, within the delivery or API timeout.
+        /// Maximum number of retries. Retrying also stops when `default.api.timeout.ms` expires.
         RETRIES: Int = "retries", (i32::MAX as i64), AtLeast(0), Low, Honoured;
     }
 

@@ -11,14 +11,14 @@ use super::value::{Bool, Class, DAY, Double, HOUR, Int, IntMs, Kind, List, Long,
 use super::values::Values;
 
 /// The reason for keys that choose between implementations of TLS in Java.
-const JAVA_TLS: Support = NoEffect("it applies only to Java");
+const JAVA_TLS: Support = NoEffect("this key is Java-specific");
 /// The reason for keys of tokens that only brokers check.
 const BROKERS_CHECK: Support = NoEffect("only brokers validate tokens");
 
 /// For keys with the format of a file: its content says the same.
 const FOUND: Support = Honoured;
 /// The reason for keys about when a token is replaced.
-const RENEWED: Support = NoEffect("tokens are refreshed at the first login after 80% of their lifetime");
+const RENEWED: Support = NoEffect("once 80% of a token's lifetime has passed, the next login refreshes it");
 /// The reason for keys about retries at the token endpoint.
 const RETRIED: Support = NoEffect("a failed login is retried after reconnect.backoff.ms");
 
@@ -117,16 +117,15 @@ keys! {
 
     /// The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
     SASL_MECHANISM: Text = "sasl.mechanism", ("GSSAPI"), Any, Medium, Honoured;
-    /// Username for PLAIN and SCRAM (from librdkafka).
+    /// Username for PLAIN and SCRAM (librdkafka option).
     SASL_USERNAME: Option<Text> = "sasl.username", (null), Any, Medium, Honoured;
-    /// Password for PLAIN and SCRAM (from librdkafka).
+    /// Password for PLAIN and SCRAM (librdkafka option).
     SASL_PASSWORD: Option<Password> = "sasl.password", (null), Any, Medium, Honoured;
     /// Whether the SCRAM username and password are a delegation token's ID and HMAC.
     SASL_TOKENAUTH: Bool = "sasl.tokenauth", (false), Any, Medium, Honoured;
     /// JAAS configuration in Java syntax: a login module and its options, such as `username` and `password`.
     SASL_JAAS_CONFIG: Option<Password> = "sasl.jaas.config", (null), Any, Medium, Honoured;
-    /// Java class that retrieves tokens. Only Kafka's built-in handlers are accepted, because Strandline reimplements
-    /// them.
+    /// Java class that retrieves tokens. Strandline reimplements Kafka's built-in handlers and accepts no others.
     SASL_LOGIN_CALLBACK_HANDLER_CLASS: Option<Class> = "sasl.login.callback.handler.class", (null), OneOf(TOKEN_HANDLERS),
         Medium, Honoured;
     /// URL of the OAuth token endpoint.
@@ -139,7 +138,7 @@ keys! {
         (null), Any, Medium, Honoured;
     /// OAuth scope to request.
     SASL_OAUTHBEARER_SCOPE: Option<Text> = "sasl.oauthbearer.scope", (null), Any, Medium, Honoured;
-    /// SASL extensions, as `name=value` pairs (from librdkafka).
+    /// SASL extensions, as `name=value` pairs (librdkafka option).
     SASL_OAUTHBEARER_EXTENSIONS: List = "sasl.oauthbearer.extensions", (""), Any, Low, Honoured;
     /// Whether to URL-encode the client ID and secret.
     SASL_OAUTHBEARER_HEADER_URLENCODE: Bool = "sasl.oauthbearer.header.urlencode", (false), Any, Low, Honoured;
@@ -151,12 +150,12 @@ keys! {
 
     /// Service name in the brokers' Kerberos principal. Defaults to `kafka`.
     SASL_KERBEROS_SERVICE_NAME: Option<Text> = "sasl.kerberos.service.name", (null), Any, Medium, Honoured;
-    /// Path to the client's keytab (from librdkafka). If unset, the ticket cache is used.
+    /// Path to the client's keytab (librdkafka option). If unset, the ticket cache is used.
     SASL_KERBEROS_KEYTAB: Option<Text> = "sasl.kerberos.keytab", (null), Any, Medium, Honoured;
-    /// The client's Kerberos principal (from librdkafka). Defaults to the first principal in the keytab or ticket
+    /// The client's Kerberos principal (librdkafka option). Defaults to the first principal in the keytab or ticket
     /// cache.
     SASL_KERBEROS_PRINCIPAL: Option<Text> = "sasl.kerberos.principal", (null), Any, Medium, Honoured;
-    /// Hostname in the brokers' Kerberos principal (from kafka-python). Defaults to each broker's hostname.
+    /// Hostname in the brokers' Kerberos principal (kafka-python option). Defaults to each broker's hostname.
     SASL_KERBEROS_DOMAIN_NAME: Option<Text> = "sasl.kerberos.domain.name", (null), Any, Low, Honoured;
     /// Path to the `kinit` command.
     SASL_KERBEROS_KINIT_CMD: Text = "sasl.kerberos.kinit.cmd", ("/usr/bin/kinit"), Any, Low, TICKETS;
@@ -183,14 +182,14 @@ keys! {
     SSL_KEYSTORE_KEY: Option<Password> = "ssl.keystore.key", (null), Any, High, Honoured;
     /// Password for an encrypted private key.
     SSL_KEY_PASSWORD: Option<Password> = "ssl.key.password", (null), Any, High, Honoured;
-    /// Path to the client's PEM certificate chain (from librdkafka).
+    /// Path to the client's PEM certificate chain (librdkafka option).
     SSL_CERTIFICATE_LOCATION: Option<Text> = "ssl.certificate.location", (null), Any, Medium, Honoured;
-    /// Path to the client's PEM private key (from librdkafka).
+    /// Path to the client's PEM private key (librdkafka option).
     SSL_KEY_LOCATION: Option<Text> = "ssl.key.location", (null), Any, Medium, Honoured;
     /// `https` verifies the broker's hostname against its certificate. `none` or an empty string disables the check.
     SSL_ENDPOINT_IDENTIFICATION_ALGORITHM: Text = "ssl.endpoint.identification.algorithm", ("https"),
         OneOfIgnoringCase(&["https", "none", ""]), Low, Honoured;
-    /// Whether to verify the broker's certificate (from librdkafka). If disabled, anyone can impersonate the broker.
+    /// Whether to verify the broker's certificate (librdkafka option). If disabled, anyone can impersonate the broker.
     ENABLE_SSL_CERTIFICATE_VERIFICATION: Bool = "enable.ssl.certificate.verification", (true), Any, Low, Honoured;
     /// Enabled TLS versions.
     SSL_ENABLED_PROTOCOLS: List = "ssl.enabled.protocols", ("TLSv1.2,TLSv1.3"), Any, Medium, Honoured;
@@ -215,7 +214,7 @@ keys! {
 
     /// Allowed clock skew between the broker and the token issuer.
     SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS: Int = "sasl.oauthbearer.clock.skew.seconds", (30), Any, Low, BROKERS_CHECK;
-    /// Required token audience.
+    /// Accepted token audiences. If empty, any audience is accepted.
     SASL_OAUTHBEARER_EXPECTED_AUDIENCE: List = "sasl.oauthbearer.expected.audience", (""), Any, Low, BROKERS_CHECK;
     /// Required token issuer.
     SASL_OAUTHBEARER_EXPECTED_ISSUER: Option<Text> = "sasl.oauthbearer.expected.issuer", (null), Any, Low, BROKERS_CHECK;
@@ -235,7 +234,7 @@ keys! {
     SASL_OAUTHBEARER_SCOPE_CLAIM_NAME: Text = "sasl.oauthbearer.scope.claim.name", ("scope"), Any, Low, BROKERS_CHECK;
     /// Claim that contains the username.
     SASL_OAUTHBEARER_SUB_CLAIM_NAME: Text = "sasl.oauthbearer.sub.claim.name", ("sub"), Any, Low, BROKERS_CHECK;
-    /// Minimum time between refreshing a token and its expiry.
+    /// Minimum remaining lifetime of a token when it is refreshed.
     SASL_LOGIN_REFRESH_BUFFER_SECONDS: Short = "sasl.login.refresh.buffer.seconds", (300), Between(0, 3_600), Low, RENEWED;
     /// Minimum time before a token is refreshed.
     SASL_LOGIN_REFRESH_MIN_PERIOD_SECONDS: Short = "sasl.login.refresh.min.period.seconds", (60), Between(0, 900), Low, RENEWED;
@@ -315,7 +314,8 @@ keys! {
     /// Selects the inter-broker listener by protocol, if `inter.broker.listener.name` is not set.
     SECURITY_INTER_BROKER_PROTOCOL: Text = "security.inter.broker.protocol", ("PLAINTEXT"),
         OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), Medium, Honoured;
-    /// SASL session lifetime. Clients reauthenticate on the same connection before it expires. 0 disables expiry.
+    /// SASL session lifetime. Clients reauthenticate on the same connection before it expires. Set to 0 to disable
+    /// expiry.
     CONNECTIONS_MAX_REAUTH_MS: Ms = "connections.max.reauth.ms", (0), Any, Medium, Honoured;
     /// Delay before responding to failed authentication, to slow down password guessing.
     CONNECTION_FAILED_AUTHENTICATION_DELAY_MS: IntMs = "connection.failed.authentication.delay.ms", (100), AtLeast(0), Low,

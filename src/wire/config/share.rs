@@ -29,7 +29,7 @@ keys! {
     MIN_HEARTBEAT_INTERVAL_MS: IntMs = "group.share.min.heartbeat.interval.ms", (5 * SECOND), AtLeast(1), Medium, Honoured;
     /// Upper bound for `share.heartbeat.interval.ms`.
     MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.share.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
-    /// Minimum time between share group assignments. New members are assigned immediately.
+    /// Minimum time between share group assignments. New members receive partitions immediately.
     ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Lower bound for `share.assignment.interval.ms`.
     MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
@@ -77,7 +77,7 @@ keys! {
     WRITE_TIMEOUT_MS: IntMs = "share.coordinator.write.timeout.ms", (5 * SECOND), AtLeast(1), High, Honoured;
     /// Read buffer size for loading share group state.
     LOAD_BUFFER_SIZE: Bytes = "share.coordinator.load.buffer.size", (5 * MIB), AtLeast(1), High,
-        NoEffect("the state is loaded from the mapped log");
+        NoEffect("the state is read through a memory map");
     /// Number of share coordinator threads.
     COORDINATOR_THREADS: Int = "share.coordinator.threads", (1), AtLeast(1), Medium, THREADS;
 }
@@ -116,8 +116,8 @@ keys! {
     /// Dead-letter topic for records that are rejected or reach the delivery limit. If empty, those records are
     /// skipped.
     DEAD_LETTER_TOPIC: Text = "errors.deadletterqueue.topic.name", (""), Any, Medium, Honoured, ClusterWide;
-    /// Whether dead letters include the original key and value. Otherwise, they contain only headers that identify the
-    /// record.
+    /// Whether dead-letter records include the original key and value. If false, they contain only headers that
+    /// identify the original record.
     DEAD_LETTER_COPY: Bool = "errors.deadletterqueue.copy.record.enable", (false), Any, Medium, Honoured, ClusterWide;
 }
 

@@ -53,7 +53,7 @@ keys! {
     NUM_WARMUP_REPLICAS: Int = "group.streams.num.warmup.replicas", (2), AtLeast(0), Medium, NO_WARMUPS;
     /// Upper bound for `streams.num.warmup.replicas`.
     MAX_WARMUP_REPLICAS: Int = "group.streams.max.warmup.replicas", (20), AtLeast(0), Medium, NO_WARMUPS;
-    /// Maximum state lag at which a task can be reassigned.
+    /// How far a member's state can lag and still count as caught up.
     ACCEPTABLE_RECOVERY_LAG: Long = "group.streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS;
     /// Tags expected on every streams group member. A member logs a warning if a tag is missing.
     RACK_AWARE_ASSIGNMENT_TAGS: List = "group.streams.rack.aware.assignment.tags", (""), Any, Low, Honoured;
@@ -89,7 +89,7 @@ keys! {
     /// Maximum number of warm-up tasks.
     GROUP_NUM_WARMUP_REPLICAS: Int = "streams.num.warmup.replicas", (2), AtLeast(0), Medium, NO_WARMUPS, ClusterWide,
         synonyms [from(NUM_WARMUP_REPLICAS.name())];
-    /// Maximum state lag at which a task can be reassigned.
+    /// How far a member's state can lag and still count as caught up.
     GROUP_ACCEPTABLE_RECOVERY_LAG: Long = "streams.acceptable.recovery.lag", (10_000), AtLeast(0), Medium, NO_WARMUPS, ClusterWide,
         synonyms [from(ACCEPTABLE_RECOVERY_LAG.name())];
     /// Tags expected on every streams group member. A member logs a warning if a tag is missing.

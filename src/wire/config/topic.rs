@@ -44,7 +44,7 @@ keys! {
         synonyms [from(b::LOG_CLEANER_DELETE_RETENTION_MS.name())];
     /// Whether share groups can use this topic as a dead-letter topic.
     ERRORS_DEADLETTERQUEUE_GROUP_ENABLE: Bool = "errors.deadletterqueue.group.enable", (false), Any, Medium, Honoured, ClusterWide;
-    /// How long a removed segment stays on disk as `.deleted`.
+    /// How long a removed segment stays on disk with a `.deleted` suffix.
     FILE_DELETE_DELAY_MS: Ms = "file.delete.delay.ms", (MINUTE), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_SEGMENT_DELETE_DELAY_MS.name())];
     /// Number of records between fsyncs. The default leaves flushing to the operating system and relies on replication
@@ -59,18 +59,18 @@ keys! {
     FOLLOWER_REPLICATION_THROTTLED_REPLICAS: List = "follower.replication.throttled.replicas", (""), ThrottledReplicas, Medium, Honoured,
         ClusterWide;
     /// Exposes the topic as an Iceberg table. `key_value` stores values as bytes, `json` maps JSON fields to columns,
-    /// and `value_schema_id_prefix` uses the schemas in `_schemas`. Strandline only.
+    /// and `value_schema_id_prefix` derives columns from the schemas registered in `_schemas`. Strandline only.
     ICEBERG_MODE: Text = "iceberg.mode", ("disabled"), OneOf(&["disabled", "key_value", "json", "value_schema_id_prefix"]),
         Medium, Honoured, ClusterWide;
-    /// Whether records that do not match `iceberg.mode` are dropped, or written with the error to the `<topic>~dlq`
-    /// table. Strandline only.
+    /// How to handle records that do not match `iceberg.mode`: `drop` discards them, and `dlq_table` writes each record
+    /// and its error to the `<topic>~dlq` table. Strandline only.
     ICEBERG_INVALID_RECORD_ACTION: Text = "iceberg.invalid.record.action", ("dlq_table"), OneOf(&["dlq_table", "drop"]),
         Medium, Honoured, ClusterWide;
     /// Target delay before a record appears in the Iceberg table. Each commit adds at least one file, so low values
     /// produce many small files. Strandline only.
     ICEBERG_TARGET_LAG_MS: Ms = "iceberg.target.lag.ms", (MINUTE), AtLeast(100), Medium, Honoured, ClusterWide;
-    /// Partitioning of a new Iceberg table, which lets time range queries skip files. `()` disables partitioning.
-    /// Strandline only.
+    /// How a new Iceberg table is partitioned. Partitioning lets time-range queries skip files. `()` disables
+    /// partitioning. Strandline only.
     ICEBERG_PARTITION_SPEC: Text = "iceberg.partition.spec", ("(day(timestamp))"),
         OneOf(&["(day(timestamp))", "(hour(timestamp))", "()"]), Medium, Honoured, ClusterWide;
     /// Number of log bytes between index entries.
@@ -79,10 +79,10 @@ keys! {
     /// Replicas throttled by `leader.replication.throttled.rate`.
     LEADER_REPLICATION_THROTTLED_REPLICAS: List = "leader.replication.throttled.replicas", (""), ThrottledReplicas, Medium, Honoured,
         ClusterWide;
-    /// Maximum size of a tiered log on local disk. -2 uses `retention.bytes`.
+    /// Maximum size of a tiered log on local disk. Set to -2 to use `retention.bytes`.
     LOCAL_RETENTION_BYTES: LongBytes = "local.retention.bytes", (-2), AtLeast(-2), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_LOCAL_RETENTION_BYTES.name())];
-    /// How long a tiered log keeps records on local disk. -2 uses `retention.ms`.
+    /// How long a tiered log keeps records on local disk. Set to -2 to use `retention.ms`.
     LOCAL_RETENTION_MS: Ms = "local.retention.ms", (-2), AtLeast(-2), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_LOCAL_RETENTION_MS.name())];
     /// Maximum time a record remains uncompacted, regardless of `min.cleanable.dirty.ratio`.
@@ -111,10 +111,10 @@ keys! {
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
     /// Names of the configs that a mirror topic inherited from its source. Strandline only.
     MIRROR_CONFIGS: Option<Text> = "mirror.configs", (null), Any, Low, Honoured, OnlyWhileRunning;
-    /// Failover history, oldest first. Each failover appends `TOPIC_ID:END/END`: the former source topic and the copy's
-    /// end offset for each partition. Strandline only.
+    /// Failover history, oldest first. Each failover appends a `TOPIC_ID:END/END` entry, where `TOPIC_ID` identifies
+    /// the former source topic and each `END` is the end offset of one partition of the mirror topic. Strandline only.
     MIRROR_FAILOVERS: Option<Text> = "mirror.failovers", (null), Any, Medium, Honoured, OnlyWhileRunning;
-    /// IDs of the topics this topic was copied from, oldest first. Set by the mirror. Strandline only.
+    /// IDs of the topics from which this topic was copied, oldest first. Set by the mirror. Strandline only.
     MIRROR_ORIGIN: Option<Text> = "mirror.origin", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Source of a mirror topic, as `CLUSTER_ID/TOPIC_ID`. Set by the mirror. Strandline only.
     MIRROR_SOURCE: Option<Text> = "mirror.source", (null), Any, Medium, Honoured, OnlyWhileRunning;
@@ -128,16 +128,17 @@ keys! {
     /// Whether to preallocate new segment files.
     PREALLOCATE: Bool = "preallocate", (false), Any, Medium, NotYet, ClusterWide,
         synonyms [from(b::LOG_PREALLOCATE.name())];
-    /// Amount of newer data required before a segment is uploaded to the object store. 0 uploads immediately; -1 waits
-    /// as long as `local.retention.bytes` allows.
+    /// Number of bytes that must follow a segment in the log before the segment is uploaded to the object store.
+    /// Reaching `remote.copy.lag.ms` also triggers the upload. Set to 0 to upload immediately, or -1 to use
+    /// `local.retention.bytes`.
     REMOTE_COPY_LAG_BYTES: LongBytes = "remote.copy.lag.bytes", (-1), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_BYTES.name())];
-    /// Minimum age of a segment's newest record before the segment is uploaded. 0 uploads immediately; -1 waits as long
-    /// as `local.retention.ms` allows.
+    /// A segment is uploaded once its newest record reaches this age. Set to 0 to upload immediately, or -1 to use
+    /// `local.retention.ms`.
     REMOTE_COPY_LAG_MS: Ms = "remote.copy.lag.ms", (0), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_MS.name())];
-    /// Object store directories and end offsets of the records that a forked or restored topic inherits, as versioned
-    /// JSON. Set by forks and restores. Strandline only.
+    /// Location of the records that a forked or restored topic inherits. The value is versioned JSON that lists object
+    /// store directories and end offsets. Set by forks and restores. Strandline only.
     REMOTE_LOG_RESTORE_FROM: Option<Text> = "remote.log.restore.from", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Whether a tiered topic stops copying segments to the object store.
     REMOTE_LOG_COPY_DISABLE: Bool = "remote.log.copy.disable", (false), Any, Medium, Honoured, ClusterWide;

@@ -290,7 +290,7 @@ impl Range {
             }
             Range::Fraction(least, most) => format!("from {least} to {most}"),
             Range::OneOf(list) => format!("one of {}", words(list)),
-            Range::OneOfIgnoringCase(list) => format!("one of {} (in any case)", words(list)),
+            Range::OneOfIgnoringCase(list) => format!("one of {} (case-insensitive)", words(list)),
             Range::OneOfOrPrefix(list, prefix) => format!("one of {}, or {prefix}...", words(list)),
             Range::NonEmpty => "not empty".to_owned(),
             Range::ThrottledReplicas => "* or a list of partition:broker".to_owned(),
