@@ -31,19 +31,19 @@ from support.waiting import until
 
 #: The label of each figure.
 ROWS = {
-    "start": "startup to first response, ms",
-    "resident": "idle resident memory, MiB",
-    "produce cpu": "produce {produced:g} GB of 1 KiB records, broker CPU, s/GB",
-    "produce rate": "throughput, MB/s",
-    "consume cpu": "consume the first GB, broker CPU, s/GB",
-    "consume rate": "throughput, MB/s",
-    "p50": "end-to-end latency at 1,000 records/s, p50, ms",
-    "p99": "end-to-end latency, p99, ms",
-    "transaction": "a transaction of 100 records, ms",
-    "recovery": "restart after `kill -9` with that data, s",
-    "three cpu": "produce {replicated:g} GB to three replicas, CPU of all brokers, s/GB",
-    "three rate": "throughput, MB/s",
-    "gap": "leader failover, longest gap between acknowledgements, s",
+    "start": "Time from startup to first response (ms)",
+    "resident": "Idle resident memory (MiB)",
+    "produce cpu": "Broker CPU when producing {produced:g} GB of 1 KiB records (s/GB)",
+    "produce rate": "Produce throughput (MB/s)",
+    "consume cpu": "Broker CPU when consuming the first GB (s/GB)",
+    "consume rate": "Consume throughput (MB/s)",
+    "p50": "p50 end-to-end latency at 1,000 records/s (ms)",
+    "p99": "p99 end-to-end latency at 1,000 records/s (ms)",
+    "transaction": "Duration of a 100-record transaction (ms)",
+    "recovery": "Recovery time after `kill -9` with {produced:g} GB stored (s)",
+    "three cpu": "Total broker CPU when producing {replicated:g} GB to three replicas (s/GB)",
+    "three rate": "Produce throughput with three replicas (MB/s)",
+    "gap": "Longest gap between acknowledgements during leader failover (s)",
 }
 #: The GB that one broker gets, and that three get.
 PRODUCED, REPLICATED = 4.0, 1.5
@@ -202,7 +202,7 @@ def main() -> None:
         better = times(ours[name], theirs[name]) if is_rate else times(theirs[name], ours[name])
         sizes = {"produced": chosen.scale * PRODUCED, "replicated": chosen.scale * REPLICATED}
         rows.append([label.format(**sizes), cell(theirs[name]), cell(ours[name]), better])
-    publish("broker", table(["", "Apache Kafka 4.4.0", "Strandline", "improvement factor"], rows), write=chosen.write)
+    publish("broker", table(["", "Apache Kafka 4.4.0", "Strandline", "Improvement factor"], rows), write=chosen.write)
 
 
 if __name__ == "__main__":

@@ -115,20 +115,20 @@ def small_writes(site: Site) -> Figures:
             time.sleep(0.05)
 
         figures = {
-            "`send().result()` on an idle broker, ms": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
-            "a commit on an idle broker, ms": 1000 * median(commit, 20),
-            "a transaction with offsets on an idle broker, s": median(transact, 5),
-            "monthly cost when idle, $": site.monthly(partial(time.sleep, 20), 1),
-            "monthly cost with a commit every 5 s, $": site.monthly(commit_and_pause, 20),
+            "Send latency on an idle broker (ms)": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
+            "Offset commit latency on an idle broker (ms)": 1000 * median(commit, 20),
+            "Transaction duration on an idle broker (s)": median(transact, 5),
+            "Monthly cost when idle ($)": site.monthly(partial(time.sleep, 20), 1),
+            "Monthly cost with an offset commit every 5 s ($)": site.monthly(commit_and_pause, 20),
         }
         # This uses up the saved rounds.
         site.monthly(partial(send, 10), 40)
         latencies.clear()
         for partitions in (10, 100):
             dollars = site.monthly(partial(send, partitions), CHECKPOINT_PERIOD)
-            figures[f"monthly cost of continuous small writes to {partitions} partitions, $"] = dollars
-        figures["p99 of those writes, ms"] = 1000 * statistics.quantiles(latencies, n=100)[-1]
-        figures["a transaction with offsets in a steady loop, s"] = median(transact, 10)
+            figures[f"Monthly cost of continuous small writes to {partitions} partitions ($)"] = dollars
+        figures["p99 latency of continuous small writes (ms)"] = 1000 * statistics.quantiles(latencies, n=100)[-1]
+        figures["Transaction duration under sustained load (s)"] = median(transact, 10)
     return figures
 
 
@@ -152,7 +152,7 @@ def default_producer(site: Site, seconds: int = 60) -> Figures:
             producer.poll(0)
         assert producer.flush(120) == 0
     p99 = statistics.quantiles(latencies, n=100)[-1]
-    return {"p99 of confluent-kafka defaults, 1,000 records/s into 12 partitions, ms": 1000 * p99}
+    return {"p99 latency at 1,000 records/s to 12 partitions, with confluent-kafka defaults (ms)": 1000 * p99}
 
 
 def random_rows(megabytes: int) -> pa.Table:
@@ -169,9 +169,9 @@ def large_writes(site: Site, megabytes: int) -> Figures:
         uploaded = site.proxy.uploaded - before
     scanning = timed(lambda: sl.open_log("s3://bucket/large", **site.options).topic("rows").scan().to_pyarrow())
     return {
-        f"`send_table` of {megabytes:,} MB into one partition, MB/s": megabytes / sending,
-        "bytes uploaded per value byte": uploaded / (megabytes * 1e6),
-        "scan with a cold cache, MB/s": megabytes / scanning,
+        f"`send_table` throughput, writing {megabytes:,} MB to one partition (MB/s)": megabytes / sending,
+        "Bytes uploaded per byte of record values": uploaded / (megabytes * 1e6),
+        "Scan throughput with a cold cache (MB/s)": megabytes / scanning,
     }
 
 
@@ -191,7 +191,7 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
     with site.start(name) as cluster:
         cluster.producer().send("rows", b"x").result()
         seconds = time.perf_counter() - began
-    return {f"restart after `kill -9` with {megabytes:,} MB, to the first acknowledgement, s": seconds}
+    return {f"Recovery time after `kill -9` with {megabytes:,} MB stored (s)": seconds}
 
 
 def main(megabytes: int, gigabytes: int, only_large: bool, only_default_producer: bool, write: bool) -> None:
@@ -207,7 +207,7 @@ def main(megabytes: int, gigabytes: int, only_large: bool, only_default_producer
         print(figures, file=sys.stderr)
         figures |= start_after_kill(site, 10)
         figures |= start_after_kill(site, 1000 * gigabytes)
-    publish("bucket", table(["", "one run"], ([label, shown(value)] for label, value in figures.items())), write=write)
+    publish("bucket", table(["", "Result"], ([label, shown(value)] for label, value in figures.items())), write=write)
 
 
 if __name__ == "__main__":

@@ -173,17 +173,17 @@ def dict_cpu(cluster: sl.Cluster) -> list[str]:
             producer.produce("sent", orjson.dumps(order))
         assert producer.flush(120) == 0
 
-    return row(f"`send` of {COUNT:,} dicts", ours, **{"confluent-kafka with orjson": theirs})
+    return row(f"Send {COUNT:,} dicts", ours, **{"confluent-kafka with orjson": theirs})
 
 
 #: Our work and the peer's, by the label of their row.
 ROWS: dict[str, tuple[Work, Work]] = {
-    "`send` of 100 bytes": (partial(send, VALUE), partial(their_send, False)),
-    "`send` of a dict (peer: `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),
-    "concurrent asyncio sends (peer: aiokafka)": (await_sends, their_await_sends),
-    "iterate a consumer": (iterate, their_iterate),
-    "a topic to Arrow": (to_arrow, their_to_arrow),
-    "an Avro topic to polars": (avro_to_polars, their_avro_to_polars),
+    "Send 100-byte records": (partial(send, VALUE), partial(their_send, False)),
+    "Send dicts (the peer uses `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),
+    "Send concurrently with asyncio (the peer is aiokafka)": (await_sends, their_await_sends),
+    "Iterate over a consumer": (iterate, their_iterate),
+    "Read a topic into Arrow": (to_arrow, their_to_arrow),
+    "Read an Avro topic into polars": (avro_to_polars, their_avro_to_polars),
 }
 
 
@@ -202,7 +202,7 @@ def main(runs: int, write: bool) -> None:
             ours, theirs = zip(*turns[1:], strict=True)
             rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
         cpu = dict_cpu(cluster)
-    heads = ["thousand records/s", "confluent-kafka", "Strandline", "improvement factor"]
+    heads = ["Throughput (thousand records/s)", "confluent-kafka", "Strandline", "Improvement factor"]
     publish("clients", table(heads, rows), table(HEADS, [cpu]), write=write)
 
 

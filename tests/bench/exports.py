@@ -17,9 +17,9 @@ from postgres import FEW, cost, fill
 
 JOBS = {
     "scan": "`scan().write_parquet()`",
-    "parquet": "export to Parquet",
-    "delta": "export to Delta",
-    "quix": "Quix Streams, Parquet",
+    "parquet": "Export to Parquet",
+    "delta": "Export to Delta",
+    "quix": "Quix Streams export to Parquet",
 }
 
 
@@ -93,7 +93,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
                     [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
                 )
                 print(*lines[-1], sep=" | ", file=sys.stderr)
-    heads = [f"{count:,} rows", "CPU s per million rows", "memory, MB", "with ten times the rows"]
+    heads = [f"{count:,} rows", "CPU per million rows (s)", "Memory (MB)", "Memory with 10x the rows (MB)"]
     publish("exports", table(heads, lines), write=write)
 
 

@@ -21,7 +21,7 @@ import strandline as sl
 #: The MiB of pages that the floor's leader and each of its followers keep. Those of a broker are its default
 #: `log.page.cache.bytes` and the window of a follower.
 BUDGETS = {"baseline caches 64 MiB": (64, 64), "baseline uses the broker's cache size": (1024, 32)}
-LOADS = {"one broker": 1, "three replicas": 3}
+LOADS = {"One broker": 1, "Three replicas": 3}
 
 
 def of_floor(floor: Path, replicas: int, gigabytes: float, budgets: tuple[int, int]) -> float:
@@ -76,7 +76,7 @@ def main() -> None:
             found = collected(in_turn(floor, replicas, chosen.gb, settings) for _ in range(chosen.runs))
             for budget in BUDGETS:
                 rows.append([f"{name}; {budget}", cell(found[budget]), times(found["ours"], found[budget])])
-    heads = [f"{chosen.gb:g} GB of 1 KiB records", "baseline CPU, s/GB", "Strandline CPU relative to baseline"]
+    heads = [f"{chosen.gb:g} GB of 1 KiB records", "Baseline CPU (s/GB)", "Strandline CPU relative to baseline"]
     publish("floor", table(heads, rows), write=chosen.write)
 
 

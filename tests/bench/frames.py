@@ -42,25 +42,25 @@ def main() -> None:
                 producer.send(blobs, bytes(10_000))
         rows = [
             row(
-                f"{flights.height:,} flights, {path.stat().st_size / 1e6:.0f} MB of JSON, to a DataFrame",
+                f"Read {flights.height:,} flights ({path.stat().st_size / 1e6:.0f} MB of JSON) into a DataFrame",
                 lambda: len(topic.to_polars(value_format="json")),
                 polars=lambda: len(pl.read_ndjson(path)),
                 DuckDB=lambda: len(duckdb.read_json(str(path)).to_arrow_table()),
                 pyarrow=lambda: len(pyarrow.json.read_json(path)),
             ),
             row(
-                "two of the 19 columns",
+                "Read two of the 19 columns",
                 lambda: len(topic.to_polars(value_format="json", columns=TWO)),
                 polars=lambda: len(pl.scan_ndjson(path).select(TWO).collect()),
                 DuckDB=lambda: len(duckdb.read_json(str(path)).select(*TWO).to_arrow_table()),
             ),
             row(
-                "the DataFrame to JSON",
+                "Write the DataFrame as JSON",
                 lambda: send("out"),
                 polars=lambda: flights.write_ndjson(Path(folder, "out.jsonl")),
             ),
             row(
-                '400 MB of 10 kB values to Arrow, zero-copy (`binary="view"`)',
+                'Read 400 MB of 10 kB values into Arrow without copying (`binary="view"`)',
                 lambda: len(blobs.to_pyarrow(binary="view")),
                 **{"`to_pyarrow()`, which copies": lambda: len(blobs.to_pyarrow())},
             ),

@@ -62,7 +62,7 @@ def main(seconds: float, write: bool) -> None:
         producer.send("events", {"n": 1}).result()
         for kind in ("export", "view", "pipeline"):
             share = idle_share(client, kind, directory, seconds)
-            lines.append([f"{IDLE_JOBS} idle {kind}s, share of one core", f"{share:.1%}"])
+            lines.append([f"CPU usage of {IDLE_JOBS} idle {kind}s (% of a core)", f"{share:.1%}"])
         for number in range(len(client.jobs()), LISTED_JOBS):
             define(client, "export", f"stopped{number}", directory).run(until="latest")
         producer.send("events", {"n": 2}).result()

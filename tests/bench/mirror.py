@@ -26,10 +26,10 @@ from support.mirror_maker import mirror_maker
 from support.waiting import until
 
 ROWS = {
-    "cpu": "mirror CPU for a backlog of 1 KiB records, s/GB",
-    "lag": "end-to-end latency at 20 MB/s, p99, ms",
-    "memory": "resident memory with 1,000 partitions, MiB",
-    "promote": "`promote` after catching up, s",
+    "cpu": "Mirror CPU when copying a backlog of 1 KiB records (s/GB)",
+    "lag": "p99 end-to-end latency at 20 MB/s (ms)",
+    "memory": "Resident memory with 1,000 partitions (MiB)",
+    "promote": "Time to `promote` a caught-up mirror (s)",
 }
 TOPICS = "backlog", "steady", "wide"
 Copier = Callable[[Path, str, str], AbstractContextManager["subprocess.Popen[bytes]"]]

@@ -141,9 +141,9 @@ def latencies() -> Figures:
     import strandline as sl
 
     with sl.Cluster() as cluster:
-        figures = {"latency of one row, ms": latency(cluster)}
+        figures = {"Row latency with an embedded broker (ms)": latency(cluster)}
     with sl.Cluster(brokers=3, isolation="process", default_replication_factor=3) as cluster:
-        figures["latency with three replicas, over TCP, ms"] = latency(cluster)
+        figures["Row latency with three replicas over TCP (ms)"] = latency(cluster)
     return figures
 
 
@@ -155,7 +155,7 @@ def shares() -> dict[str, float]:
     with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
-            for label, rate in (("idle", 0), ("at 100 rows/s", 100)):
+            for label, rate in (("when idle", 0), ("at 100 rows/s", 100)):
                 # Only the last five seconds count, because the first ones use the rest that the job has saved.
                 for seconds in (3, 5):
                     cpu, began = time.process_time(), time.perf_counter()
@@ -163,14 +163,14 @@ def shares() -> dict[str, float]:
                         if rate:
                             producer.send("quick", {"n": 0})
                         time.sleep(1 / (rate or 1))
-                found[f"{label}, % of a core"] = 100 * (time.process_time() - cpu) / elapsed
+                found[f"CPU usage {label} (% of a core)"] = 100 * (time.process_time() - cpu) / elapsed
     return found
 
 
 def pace(runs: int, more: Sequence[Figures] = ()) -> str:
     """Return the table of a pipeline that follows its input, with more figures."""
     own = [latencies() for _ in range(runs)]
-    return of_figures("without a window", collected([*own, shares(), *more]))
+    return of_figures("Pipeline without a window", collected([*own, shares(), *more]))
 
 
 def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[str], runs: int) -> None:
@@ -199,8 +199,13 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
             theirs = [per_million(peer, "quix", job, count // 10)] if peer else []
             rows.append([job, cell(cpu), cell(theirs), times(theirs, cpu)])
         starts = [run(sys.executable, "ours", jobs[0], FEW) for _ in range(runs)]
-    heads = [f"{count:,} events", "CPU s per million events", "Quix Streams", "improvement factor"]
-    small = [{f"a process for {FEW:,} events, CPU s": cpu} for cpu in starts]
+    heads = [
+        f"CPU seconds per million events, in a {count:,}-event run",
+        "Strandline",
+        "Quix Streams",
+        "Improvement factor",
+    ]
+    small = [{f"CPU time to start up and process {FEW:,} events (s)": cpu} for cpu in starts]
     publish("pipelines", table(heads, rows), "" if only_cpu else pace(runs, small), write=write)
 
 

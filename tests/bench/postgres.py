@@ -19,10 +19,10 @@ FEW = 1_000
 COLUMNS = "id bigint, at timestamptz, name text, kind text, amount double precision, n integer"
 VALUES = "i, to_timestamp(1700000000 + i), 'u' || i % 1000, 'view', i % 10000 / 100.0, i % 7"
 JOBS = {
-    "sink": "sink",
+    "sink": "Strandline sink",
     "quix": "Quix Streams sink",
-    "read": "capture, initial snapshot",
-    "changes": "capture, one transaction of inserts",
+    "read": "CDC: initial snapshot",
+    "changes": "CDC: all rows inserted in one transaction",
 }
 
 
@@ -116,7 +116,7 @@ def main(count: int, runs: int, peer: str | None, only: list[str], write: bool) 
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
                 lines.append([title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory)])
                 print(*lines[-1], sep=" | ", file=sys.stderr)
-    heads = [f"{count:,} rows", "CPU s per million rows", "memory, MB"]
+    heads = [f"{count:,} rows", "CPU per million rows (s)", "Memory (MB)"]
     publish("postgres", table(heads, lines), write=write)
 
 

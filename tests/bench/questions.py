@@ -46,19 +46,19 @@ def main(count: int, write: bool) -> None:
         grep = f"kcat -C -b {cluster.bootstrap_servers} -t orders -e -q | grep -c {text}"
         rows = [
             row(
-                "`sql`: a sum by a field",
+                "`sql`: compute a grouped sum",
                 lambda: cluster.sql(total).fetchall(),
                 stream=lambda: by_hand(total, two()).fetchall(),
                 to_pyarrow=lambda: by_hand(total, two().to_pyarrow()).fetchall(),
                 to_duckdb=lambda: by_hand(total, two().to_duckdb()).fetchall(),
             ),
             row(
-                "`latest`: all columns",
+                "`latest`: read each key's latest record (all columns)",
                 lambda: len(topic.latest(value_format="json").to_pyarrow()),
                 QUALIFY=lambda: len(by_hand(last, topic.scan(value_format="json")).to_arrow_table()),
             ),
             row(
-                "`find`: one id, over TCP",
+                "`find`: search for one ID over TCP",
                 lambda: len(client.find(text)),
                 kcat=lambda: int(subprocess.run(grep, shell=True, capture_output=True, check=True).stdout),
             ),

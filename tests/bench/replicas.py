@@ -62,7 +62,7 @@ def snapshot_costs(cluster: sl.Cluster, directory: Path, count: int, runs: int) 
             cpu, memory, written = zip(*measured, strict=True)
             assert set(written) == {count}
             lines.append([f"`{source}`, {mode}", cell(cpu), f"{statistics.median(cpu) / baseline:.2f}", cell(memory)])
-    return table([f"{count:,} rows", "CPU s", "CPU relative to append", "peak memory, MB"], lines)
+    return table([f"{count:,} rows", "CPU (s)", "CPU relative to append", "Peak memory (MB)"], lines)
 
 
 def main(count: int, runs: int, write: bool) -> None:
@@ -79,8 +79,8 @@ def main(count: int, runs: int, write: bool) -> None:
         cluster.view("copy", "FROM shop.orders", key="id").run(until="latest")
         costs = snapshot_costs(cluster, Path(directory), count, runs)
         target = Path(directory) / "shop.orders-snapshot-0"
-        recent = ("recent keys", range(count, count - 1000, -50))
-        scattered = ("scattered keys", range(count, 0, -count // 20))
+        recent = ("Recent keys", range(count, count - 1000, -50))
+        scattered = ("Scattered keys", range(count, 0, -count // 20))
         lines = []
         for title, ids in (recent, scattered, scattered, scattered, recent):
             db(f"UPDATE orders SET n = n + 1 WHERE id IN {tuple(id - len(lines) for id in ids)}")
@@ -89,7 +89,7 @@ def main(count: int, runs: int, write: bool) -> None:
             metrics = next(deltalake.DeltaTable(target).history(1))["operationMetrics"]
             assert metrics["num_target_rows_updated"] == 20
             lines.append([title, f"{metrics['num_output_rows'] / count:.1%}"])
-    publish("replicas", costs, table(["20 updates, in sequence", "rows rewritten"], lines), write=write)
+    publish("replicas", costs, table(["Successive batches of 20 updates", "Rows rewritten"], lines), write=write)
 
 
 if __name__ == "__main__":

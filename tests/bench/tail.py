@@ -68,10 +68,10 @@ def measure(kind: type[Node], seconds: int, rate: int, settings: dict[str, str])
         finally:
             stop.set()
             nodes.kill()
-    figures = {f"{name}, ms": age for name, age in ages.items()}
-    figures["plain appender, p99, ms"] = statistics.quantiles(appending.result(), n=100)[-1]
-    figures["plain appender, max, ms"] = max(appending.result())
-    figures["CPU steal time, %"] = 100 * stolen / seconds
+    figures = {f"Latency, {name} (ms)": age for name, age in ages.items()}
+    figures["File append delay, p99 (ms)"] = statistics.quantiles(appending.result(), n=100)[-1]
+    figures["File append delay, max (ms)"] = max(appending.result())
+    figures["CPU steal time (%)"] = 100 * stolen / seconds
     print(kind.__name__, figures, file=sys.stderr)
     return figures
 
@@ -93,7 +93,7 @@ def main() -> None:
         for name in KINDS if chosen.peers == "both" else [chosen.peers]:
             runs[name].append(measure(KINDS[name], chosen.seconds, chosen.rate, settings))
     theirs, ours = map(collected, runs.values())
-    title = f"three replicas, {chosen.rate * RECORD_BYTES / 1e6:g} MB/s for {chosen.seconds} s"
+    title = f"Three replicas at {chosen.rate * RECORD_BYTES / 1e6:g} MB/s for {chosen.seconds} s"
     rows = [[label, cell(theirs[label]), cell(ours[label])] for label in theirs | ours]
     publish("tail", table([title, "Apache Kafka 4.4.0", "Strandline"], rows), write=chosen.write)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from report import cell, collected, times
 
 Work = Callable[[], object]
-HEADS = ["work", "wall, s", "CPU, s", "best peer", "peer CPU, s", "CPU relative to peer"]
+HEADS = ["Operation", "Elapsed (s)", "CPU (s)", "Best peer", "Peer CPU (s)", "CPU relative to peer"]
 TURNS = 5
 
 

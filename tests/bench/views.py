@@ -169,10 +169,10 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
                 print(*lines[-1], sep=" | ", file=sys.stderr)
     heads = [
         "",
-        "startup, CPU s",
-        f"{CHANGES:,} changes, CPU ms",
-        "latency of one change, ms",
-        "memory, MB",
+        "Startup CPU (s)",
+        f"CPU per {CHANGES:,} changes (ms)",
+        "Latency of one change (ms)",
+        "Memory (MB)",
     ]
     publish("views", table(heads, lines), write=write)
 

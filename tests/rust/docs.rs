@@ -27,7 +27,7 @@ fn versions(min: i16, max: i16) -> String {
 
 /// Returns the table of the doctor's findings, in the order of its checks.
 fn findings() -> String {
-    let mut table = String::from("| code | what it means |\n|---|---|\n");
+    let mut table = String::from("| Code | Meaning |\n|---|---|\n");
     for code in Code::ALL {
         writeln!(table, "| `{}` | {} |", code.name(), code.meaning()).unwrap();
     }

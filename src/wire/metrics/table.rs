@@ -73,7 +73,7 @@ macro_rules! metrics {
 metrics! {
     // Requests.
     Requests Counter "kafka_network_requestmetrics_requests" [request version]
-        "Requests received. Fetch includes FetchConsumer and FetchFollower.";
+        "Requests received. The Fetch count includes requests also counted as FetchConsumer or FetchFollower.";
     RequestErrors Counter "kafka_network_requestmetrics_errors" [request error]
         "Errors returned. A response can contain one error per partition.";
     RequestTime Summary "kafka_network_requestmetrics_totaltimems" [request]
@@ -103,11 +103,11 @@ metrics! {
     ProduceRequests Counter "kafka_server_brokertopicmetrics_totalproducerequests" [topic]
         "Produce requests, counted per partition.";
     FailedProduceRequests Counter "kafka_server_brokertopicmetrics_failedproducerequests" [topic]
-        "Failed produce requests, counted per partition. Excludes leader changes.";
+        "Failed produce requests, counted per partition. Excludes failures caused by leader changes.";
     FetchRequests Counter "kafka_server_brokertopicmetrics_totalfetchrequests" [topic]
         "Consumer fetch requests, counted per partition.";
     FailedFetchRequests Counter "kafka_server_brokertopicmetrics_failedfetchrequests" [topic]
-        "Failed consumer fetch requests, counted per partition. Excludes leader changes.";
+        "Failed consumer fetch requests, counted per partition. Excludes failures caused by leader changes.";
 
     // Connections.
     Connections Gauge "kafka_server_socket_server_metrics_connection_count" [listener]
@@ -129,15 +129,15 @@ metrics! {
     Reassigning Gauge "kafka_server_replicamanager_reassigningpartitions" []
         "Partitions led by this broker that are being reassigned.";
     IsrShrinks Counter "kafka_server_replicamanager_isrshrinks" []
-        "ISR shrinks on partitions led by this broker.";
+        "Number of times the in-sync replica set shrank for a partition led by this broker.";
     IsrExpands Counter "kafka_server_replicamanager_isrexpands" []
-        "ISR expansions on partitions led by this broker.";
+        "Number of times the in-sync replica set grew for a partition led by this broker.";
     AppendStalls Counter "strandline_append_stalls" []
         "Appends that took more than 50 ms. The broker logs the cause.";
     SyncStalls Counter "strandline_sync_stalls" []
-        "Fsyncs of closed segments that took more than 50 ms, possibly blocking other disk I/O.";
+        "Slow fsync calls (over 50 ms) on closed segments. These can block other disk I/O.";
     RequestStalls Counter "strandline_request_stalls" []
-        "Times a request blocked a thread for more than 50 ms. The broker logs the API.";
+        "Number of times a request blocked a thread for more than 50 ms. The broker logs the request type.";
 
     // Logs.
     LogSize Gauge "kafka_log_log_size" [topic partition]
@@ -183,7 +183,7 @@ metrics! {
     VolumeUsable Gauge "strandline_log_dir_usable_bytes" [logDirectory]
         "Free space on the data directory's volume.";
     VolumeReserve Gauge "strandline_log_dir_reserve_bytes" [logDirectory]
-        "Free space below which the node rejects records.";
+        "Reserved disk space. The node rejects records when free space falls below this value.";
     StrayFolders Gauge "strandline_log_dir_stray_folders" [logDirectory]
         "Directories set aside because they match no partition. An operator must remove them.";
 
@@ -191,9 +191,9 @@ metrics! {
     Ready Gauge "strandline_node_ready" []
         "1 if /readyz returns 200.";
     Problem Gauge "strandline_node_problem" [cause]
-        "1 while the node has a problem with this cause, otherwise 0.";
+        "1 while the node has the problem named in the cause label, otherwise 0.";
     QuorumContactAge Gauge "strandline_quorum_contact_age_seconds" []
-        "Time since last contact with the active controller or, on the active controller, with a majority of voters.";
+        "Time since last contact with the active controller. The active controller reports its last contact with a majority of voters.";
     MetadataAge Gauge "strandline_metadata_age_seconds" []
         "Time since the node's metadata was last up to date.";
     MetadataLag Gauge "strandline_metadata_lag_entries" []
@@ -201,9 +201,9 @@ metrics! {
     Voters Gauge "strandline_quorum_voters" []
         "Voters in the metadata quorum.";
     VoterSilence Gauge "strandline_quorum_voter_silence_seconds" [voter]
-        "How long a voter has been unresponsive. Reported by the active controller and by nodes that have no active controller.";
+        "How long a voter has been unresponsive. Reported by the active controller and by nodes that cannot find one.";
     CertificateExpiry Gauge "strandline_certificate_expiry_days" [listener subject]
-        "Days until the earliest expiry in the listener's certificate chain, including the CA. Negative once expired.";
+        "Days until any certificate in the listener's chain expires, including the CA's. Negative after expiry.";
 
     // Partitions, from their leaders.
     EndOffset Gauge "kafka_topic_partition_current_offset" [topic partition]
@@ -211,7 +211,7 @@ metrics! {
     StartOffset Gauge "kafka_topic_partition_oldest_offset" [topic partition]
         "The first offset of the partition.";
     Leader Gauge "kafka_topic_partition_leader" [topic partition]
-        "The leader's broker id; -1 if there is none.";
+        "The leader's broker ID, or -1 if there is no leader.";
     IsPreferred Gauge "kafka_topic_partition_leader_is_preferred" [topic partition]
         "1 if the preferred replica is the leader.";
     Replicas Gauge "kafka_topic_partition_replicas" [topic partition]
@@ -231,11 +231,11 @@ metrics! {
     GroupState Gauge "strandline_consumergroup_state" [consumergroup state]
         "1 for the current state of the group.";
     CommittedOffset Gauge "kafka_consumergroup_current_offset" [consumergroup topic partition]
-        "Committed offset. For a share group, the first unfinished offset.";
+        "Committed offset. For a share group, the offset of the first record not yet fully processed.";
     CommittedOffsets Gauge "kafka_consumergroup_current_offset_sum" [consumergroup topic]
         "Committed offsets, summed over the topic's partitions.";
     Lag Gauge "kafka_consumergroup_lag" [consumergroup topic partition]
-        "Consumer lag in offsets, including transaction markers. For a share group, only unfinished offsets count.";
+        "Consumer lag in offsets, including transaction markers. For a share group, excludes completed records.";
     LagSum Gauge "kafka_consumergroup_lag_sum" [consumergroup topic]
         "Consumer lag, summed over the topic's partitions.";
     LagSeconds Gauge "kafka_consumergroup_lag_seconds" [consumergroup topic partition]
@@ -259,17 +259,17 @@ metrics! {
     ClientCounter Counter "strandline_client_counter" [client_id client_instance_id metric attributes]
         "Running total of a counter that a client pushed to this broker.";
     ClientValuesLeftOut Counter "strandline_client_values_left_out" []
-        "Pushed values dropped at the limit of 1,000 per client or 20,000 per broker.";
+        "Client metric values dropped because they exceeded the limit of 1,000 per client or 20,000 per broker.";
 
     // The cluster, from the active controller.
     ActiveController Gauge "kafka_controller_kafkacontroller_activecontrollercount" []
-        "1 if this node is the active controller. All nodes report it.";
+        "1 if this node is the active controller. Reported by every node.";
     Brokers Gauge "kafka_brokers" []
-        "Brokers that are not fenced.";
+        "Number of active (unfenced) brokers.";
     BrokerInfo Gauge "kafka_broker_info" [id address]
-        "1 for each broker that is not fenced, with its first address.";
+        "1 for each active (unfenced) broker, labeled with its ID and first address.";
     ActiveBrokers Gauge "kafka_controller_kafkacontroller_activebrokercount" []
-        "Brokers that are not fenced.";
+        "Number of active (unfenced) brokers.";
     FencedBrokers Gauge "kafka_controller_kafkacontroller_fencedbrokercount" []
         "Registered brokers that are fenced because they are down or unreachable.";
     ClusterTopics Gauge "kafka_controller_kafkacontroller_globaltopiccount" []
