@@ -77,7 +77,8 @@ class ViewRunner(BaseRunner[ViewStatus]):
 
     def prepare(self) -> None:
         """Reject the name of another job, or of a topic whose records the view would delete."""
-        if stored.FORMAT.last(self.job, self.client) is None and not may_overwrite(self.client, self.name):
+        state = stored.FORMAT.last(self.job, self.client) or {}
+        if not may_overwrite(self.client, self.name, state.get("id")):
             problem = f"topic {self.name} has records that no view has written, and {self.title} would delete them"
             raise errors.JobError(f"{problem}: give the view another name, or delete the topic")
 

@@ -106,6 +106,8 @@ class Steps:
 
     def _check_topic(self) -> None:
         if self._output.was_deleted():
+            # Another program may have recreated the topic for its own records.
+            self._runner.prepare()
             self._load_topic()
 
     def take(self) -> None:

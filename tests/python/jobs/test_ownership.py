@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline.view._output import ResultTopic
 from support.brokers import strandline_binary
 from support.jobs import listed
 
@@ -162,3 +163,56 @@ def test_a_shared_output_survives_and_its_readers_stop_waiting(cluster: sl.Clust
     assert cluster.topic("out-watermarks").to_pyarrow()["value"][-1].as_py() == b'{"format":1,"pipeline":"a"}'
     cluster.delete_job("b")
     assert cluster.topics() == ["orders", "out"]
+
+
+def replace_with_other_data(cluster: sl.Cluster, name: str) -> None:
+    cluster.topic(name).delete()
+    cluster.create_topic(name, cleanup_policy="compact")
+    with cluster.producer() as producer:
+        producer.send(name, {"due": 5}, key={"id": 1})
+
+
+def test_a_view_does_not_overwrite_a_topic_that_was_recreated_for_other_data(cluster: sl.Cluster) -> None:
+    view = cluster.view("billing", COUNT)
+    view.run(until="latest")
+    replace_with_other_data(cluster, "billing")
+    with pytest.raises(sl.JobError, match="no view has written"):
+        view.run(until="latest")
+    with pytest.raises(sl.JobError, match="no view has written"):
+        view.reset(clear=True)
+    assert cluster.topic("billing").latest_offsets() == [1]
+    cluster.topic("billing").delete()
+    view.run(until="latest")
+    assert cluster.sql("FROM views.billing").fetchall() == [(3,)]
+
+
+def test_a_running_view_stops_if_its_topic_is_recreated_for_other_data(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    was_deleted = ResultTopic.was_deleted
+
+    def replace_before_the_check(output: ResultTopic) -> bool:
+        monkeypatch.undo()
+        replace_with_other_data(cluster, "billing")
+        return was_deleted(output)
+
+    run = cluster.view("billing", COUNT).start()
+    run.catch_up(timeout=60)
+    monkeypatch.setattr(ResultTopic, "was_deleted", replace_before_the_check)
+    with cluster.producer() as producer:
+        producer.send("orders", {"n": 4})
+    with pytest.raises(sl.JobError, match="no view has written"):
+        run.catch_up(timeout=60)
+    assert cluster.topic("billing").latest_offsets() == [1]
+
+
+def test_a_migrated_view_runs_without_permission_to_read_configs(cluster: sl.Cluster) -> None:
+    cluster.view("billing", COUNT).run(until="latest")
+    with sl.Cluster() as target:
+        target.mirror(cluster).run(until="latest")
+        target.mirror(cluster).failover()
+        with target.producer() as producer:
+            producer.send("orders", {"n": 4})
+        target.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1000)
+        target.view("billing", COUNT).run(until="latest")
+        assert target.sql("FROM views.billing").fetchall() == [(4,)]
