@@ -64,6 +64,7 @@ class TableSteps:
         runner = self._runner
         version = self._source.await_current()
         self._verify(version)
+        self._warn_of_new_source()
         bookmark = bookmark_of(self._store, version)
         self._commit(version, dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets)
         self._log.settle_all()
@@ -80,6 +81,15 @@ class TableSteps:
                     self._log.settle_all()
                     return
                 version = self._await_change(version, arrivals)
+
+    def _warn_of_new_source(self) -> None:
+        spec = self._spec
+        if not self._state.get("is_table") or self._state.get("target") != spec.target:
+            return
+        previous = self._state["settings"]["topic"]
+        if previous != spec.topic and self._store.has_rows:
+            change = f"previously replicated {previous}, and is replacing those rows with {spec.topic}"
+            self._runner.log_once("new source", change)
 
     def _commit(self, version: TableVersion, offsets: dict[int, int]) -> None:
         self._state["run"] = self._runner.id

@@ -132,6 +132,9 @@ class TableSteps:
         self._layout = layout
         if saved is not None and saved.checkpoint.topic == version.table.topic:
             return saved.checkpoint
+        if saved is not None and layout["digest"] is not None:
+            previous = f"previously replicated the table in topic {saved.checkpoint.topic}"
+            runner.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
         return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
 
     def _check_site(self, version: TableVersion, checkpoint: Checkpoint) -> None:

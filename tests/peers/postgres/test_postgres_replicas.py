@@ -384,3 +384,13 @@ def test_running_replicas_never_show_half_a_transaction(small: Case, tmp_path: P
                 small.db("ALTER TABLE t ALTER v TYPE bigint")
             small.db("UPDATE t SET v = v - 1 WHERE id = 1; UPDATE t SET v = v + 1 WHERE id = 2")
             until("both replicas have the transfer", lambda value=value: has_arrived(value))
+
+
+def test_a_new_source_replaces_the_rows_with_a_warning(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+    follow(small, refresh(small, "id, n", "id", {1: 1, 2: 2}), "CREATE TABLE")
+    other = f"{small.name}_other"
+    small.cluster.view(other, f"FROM views.{small.name}_view WHERE id = 2", key="id").run(until="latest")
+    for _ in range(2):
+        sink_of(small, f"views.{other}").run(until="latest")
+    assert small.db("SELECT id FROM copy") == [(2,)]
+    assert caplog.text.count(f"previously replicated the table in topic {small.name}_view") == 1

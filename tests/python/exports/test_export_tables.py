@@ -340,3 +340,14 @@ view = client.view("ordered", 'SELECT n FROM "{table.topic.name}"', key="n")
 """)
     subprocess.run([strandline_binary(), "run", tmp_path / "jobs.py", "--until", "latest"], check=True)
     assert table.column() == [1, 2]
+
+
+def test_a_new_source_replaces_the_rows_with_a_warning(case: Replicated, caplog: pytest.LogCaptureFixture) -> None:
+    case.sync()
+    warning = f"previously replicated views.{case.topic}"
+    case.topic = f"{case.name}_other"
+    case.source = f"views.{case.topic}"
+    case.change({1: None})
+    case.sync()
+    case.sync()
+    assert caplog.text.count(warning) == 1
