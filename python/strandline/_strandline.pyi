@@ -861,7 +861,7 @@ class _Connected:
             A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
         format : {"parquet", "delta"}, default "parquet"
             The output format. Delta requires the `delta` extra.
-        schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+        schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
             The fields of a topic's values. Required unless they have a schema in a registry: types are never
             inferred.
         partition_by : str, day, hour or a list of those, optional

@@ -110,7 +110,7 @@ def rows(
     value_format : str, optional
         How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
         the first records and saved in the checkpoint.
-    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+    schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. By default they are inferred.
     parse_dates : bool or list of str, default False
         Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
@@ -169,7 +169,7 @@ def table(
     value_format : str, optional
         How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
         the first records and saved in the checkpoint.
-    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass, optional
+    schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. Required for an empty topic, such as the pipeline's own output.
     parse_dates : bool or list of str, default False
         Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
@@ -206,7 +206,7 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     ----------
     key : str or list of str
         The columns that identify a row. If every `rows` input has them, a call receives only the keys in its batch.
-    schema : pyarrow.Schema, dict of str to type, pydantic model or dataclass
+    schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass
         All columns, including the key.
     ttl : float, str or timedelta, optional
         Expire a key this long after its last row, in event time.

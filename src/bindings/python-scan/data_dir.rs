@@ -108,7 +108,7 @@ pub fn open_log(
     }
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
         let sentence =
-            format!("{name} is for object stores, whose address has ://: {} is a folder", data_dir.display());
+            format!("{name} is for object stores, whose address contains ://: {} is a directory", data_dir.display());
         return Err(PyValueError::new_err(sentence));
     }
     // An archive is unpacked for as long as its topics are used.

@@ -62,8 +62,9 @@ impl TableSpec {
         if self.options.timestamp.is_none() {
             return Err(PyValueError::new_err("pace needs the times of the rows: name their column with timestamp="));
         }
-        let wrong =
-            || PyValueError::new_err(format!("pace is {speed}: it must be above 0, such as 3600 for an hour a second"));
+        let wrong = || {
+            PyValueError::new_err(format!("pace is {speed}: it must be above 0, such as 3600 for one hour per second"))
+        };
         Ok(TableSpec { pace: Some(Pace::new(speed).ok_or_else(wrong)?), ..self })
     }
 
@@ -75,8 +76,9 @@ impl TableSpec {
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
         if kind.is_floating() || kind.is_nested() || !(is_uuid(field) || can_cast_types(kind, &DataType::LargeUtf8)) {
-            let sentence =
-                format!("key: column {name:?} is {kind}, which has no exact text: cast it to integers or text");
+            let sentence = format!(
+                "key: column {name:?} is {kind}, which has no exact text representation: cast it to integers or text"
+            );
             return Err(PyValueError::new_err(sentence));
         }
         // The original column stays if it has another use.

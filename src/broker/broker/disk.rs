@@ -62,7 +62,9 @@ pub(super) async fn watch_room(partitions: Arc<Partitions>, lifecycle: Arc<Lifec
                 working.room.measure();
             }
             if let Some(partition) = working.room.take_exhaustion().then(|| working.replicas.failed_log()).flatten() {
-                failures.0.send_replace(Some(format!("{partition}: a write found no space, and could not be undone")));
+                failures
+                    .0
+                    .send_replace(Some(format!("{partition}: a write ran out of disk space and could not be undone")));
             }
         });
         measuring.await;

@@ -196,14 +196,14 @@ impl Lifecycle {
                             |user| user.to_string(),
                         );
                         let sentence = format!(
-                            "the controller refused broker {}, which is {user} at listener {listener}: it needs \
+                            "the controller rejected broker {}, which is {user} at listener {listener}: it needs \
                              CLUSTER_ACTION on the cluster, so add it to super.users",
                             self.node.id
                         );
                         return Err(Refusal::new(response.error_code, sentence));
                     }
                     code => {
-                        let sentence = format!("the controller refused broker {}: {code}", self.node.id);
+                        let sentence = format!("the controller rejected broker {}: {code}", self.node.id);
                         return Err(Refusal::new(code, sentence));
                     }
                 },

@@ -162,8 +162,8 @@ impl StoreCheckpoint {
         }
         self.is_confirmed.store(false, Ordering::Relaxed);
         Err(StoreError::Behind(format!(
-            "{} has less than this broker has seen there, because {folder} lacks its file number {known}: mount the volume \
-             of the store, or correct object.store.url. If the rest is lost for good, stop the broker and remove {}",
+            "{} is missing data that this broker has seen there, because {folder} lacks its file number {known}: mount the \
+             store's volume, or correct object.store.url. If the rest is permanently lost, stop the broker and remove {}",
             self.files.url(),
             self.path.display()
         )))

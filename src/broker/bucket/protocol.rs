@@ -77,7 +77,9 @@ impl Claim {
                 Some(found) if found == bytes => break,
                 Some(_) => epoch += 1,
                 None if conflicts < MAX_CONFLICTS => conflicts += 1,
-                None => return Err(Cause::Failed(format!("the store refuses to create {}", Object::Claim(epoch)))),
+                None => {
+                    return Err(Cause::Failed(format!("the store rejected the creation of {}", Object::Claim(epoch))));
+                }
             }
         }
         if objects.create(Object::Claim(epoch), bytes.clone()).await? {

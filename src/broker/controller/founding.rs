@@ -131,7 +131,7 @@ impl Core {
         if let Some(Voter { host, port, .. }) = self.find_cluster().await {
             // Of several first voters, all but one find the cluster in this way.
             if self.voters.len() == 1 {
-                tracing::warn!("the cluster exists at {host}:{port}: this node joins it, and creates no second one");
+                tracing::warn!("the cluster exists at {host}:{port}: this node joins it instead of creating a new one");
             }
             return;
         }

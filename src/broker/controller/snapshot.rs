@@ -210,8 +210,8 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
     for entry in fs
         .list(dir)
         .map_err(failed(
-            "the folder of the metadata \
-                                              log",
+            "the metadata \
+                                              log directory",
         ))?
         .into_iter()
         .filter(|entry| !entry.is_dir)
@@ -233,7 +233,7 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<Op
 
 /// Removes the snapshots that are older than `id`.
 pub(super) fn remove_older(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<(), ControllerError> {
-    for entry in fs.list(dir).map_err(failed("the folder of the metadata log"))? {
+    for entry in fs.list(dir).map_err(failed("the metadata log directory"))? {
         if SnapshotId::of(&entry.name).is_some_and(|other| other < id) {
             remove_if_there(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }

@@ -174,10 +174,10 @@ pub struct MemberSnapshot {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum RecordError {
     /// The key is shorter than its type.
-    #[error("a record's key has {0} bytes: it must begin with a type of two")]
+    #[error("a record's key has {0} bytes: it must begin with a two-byte type")]
     ShortKey(usize),
     /// The value is shorter than its version.
-    #[error("a record's value has {0} bytes: it must begin with a version of two")]
+    #[error("a record's value has {0} bytes: it must begin with a two-byte version")]
     ShortValue(usize),
     /// The bytes do not match the format of their type and version.
     #[error(transparent)]

@@ -68,7 +68,7 @@ pub fn decode(text: &[u8]) -> Result<Offsets, Damage> {
 
 /// Returns the lines after the version and the count, which must match. Shared with the leader epoch checkpoint.
 pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, Damage> {
-    let text = std::str::from_utf8(text).map_err(|_| Damage("not a text".to_owned()))?;
+    let text = std::str::from_utf8(text).map_err(|_| Damage("not a text file".to_owned()))?;
     // Kafka creates its checkpoints empty.
     if text.is_empty() {
         return Ok(Vec::new());

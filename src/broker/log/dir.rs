@@ -56,7 +56,7 @@ pub struct LogDir {
 
 /// A partition's folder that is being deleted.
 #[derive(Debug)]
-#[must_use = "the folder stays until it is deleted"]
+#[must_use = "the directory stays until it is deleted"]
 pub struct DeletedLog {
     dir: PathBuf,
     handles: Handles,

@@ -43,7 +43,7 @@ impl MetaProperties {
 
     /// Parses the file's text.
     pub fn decode(text: &[u8]) -> Result<MetaProperties, Damage> {
-        let text = std::str::from_utf8(text).map_err(|_| Damage("not a text".to_owned()))?;
+        let text = std::str::from_utf8(text).map_err(|_| Damage("not a text file".to_owned()))?;
         let value = |key: &str| {
             let lines = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
             lines.map(|(key, value)| (key.trim(), value.trim())).find(|pair| pair.0 == key).map(|pair| pair.1)

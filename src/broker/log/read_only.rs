@@ -184,7 +184,7 @@ impl Looking<'_> {
             None => log_start,
         };
         if log_end < log_start {
-            self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: left out"));
+            self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: skipped"));
             segments.clear();
             log_end = log_start;
         }
@@ -246,7 +246,7 @@ impl Looking<'_> {
                 self.report.dropped_bytes += size - checked.good;
                 self.note(format!(
                     "{} is valid up to byte {} of {size}, offset {}: {bad}; the rest and {after} later segments are \
-                     left out",
+                     skipped",
                     path.display(),
                     checked.good,
                     checked.next,

@@ -226,7 +226,7 @@ impl Opening {
     fn load_epochs(&mut self, dir: &Path) -> Result<Option<LeaderEpochs>, StorageError> {
         match LeaderEpochs::load(self.fs(), dir) {
             Err(StorageError::Damaged { path, damage }) => {
-                self.note(format!("{}: {damage}; created again", path.display()));
+                self.note(format!("{}: {damage}; recreated", path.display()));
                 Ok(None)
             }
             loaded => loaded,

@@ -182,7 +182,7 @@ pub enum ImageError {
         partitions: usize,
     },
     /// Two topics have the same name.
-    #[error("topic {0:?} exists already")]
+    #[error("topic {0:?} already exists")]
     TopicExists(String),
 }
 

@@ -334,7 +334,7 @@ impl StoredTopics {
                 return Err(TopicsError::Cluster { url: self.files.url(), known });
             }
             let note = format!(
-                "cluster {restored} is taken, which {lack} and has its own records: for those of the origin, name \
+                "using cluster {restored}, which {lack} and has its own records: for those of the origin, name \
                  {other} with --cluster-id or cluster_id="
             );
             tracing::warn!("{note}");

@@ -89,7 +89,7 @@ pub(super) struct Decoder<'a>(Reader<'a>);
 type Result<T> = std::result::Result<T, IcebergError>;
 
 fn short() -> IcebergError {
-    IcebergError::File("it ends too early, or has a wrong length".to_owned())
+    IcebergError::File("it is truncated or has an invalid length".to_owned())
 }
 
 impl<'a> Decoder<'a> {
@@ -112,7 +112,7 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn text(&mut self) -> Result<String> {
         let bytes = self.bytes()?;
-        String::from_utf8(bytes.to_vec()).map_err(|_| IcebergError::File("a text is not UTF-8".to_owned()))
+        String::from_utf8(bytes.to_vec()).map_err(|_| IcebergError::File("a string is not UTF-8".to_owned()))
     }
 
     pub(super) fn boolean(&mut self) -> Result<bool> {
@@ -162,7 +162,7 @@ impl<'a> Opened<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Result<Opened<'a>> {
         let mut input = Decoder(Reader::new(bytes));
         if input.take(MAGIC.len())? != MAGIC {
-            return Err(IcebergError::File("it is no Avro file".to_owned()));
+            return Err(IcebergError::File("it is not an Avro file".to_owned()));
         }
         let metadata = input.list(|input| Ok((input.text()?, input.bytes()?)))?;
         let metadata: BTreeMap<_, _> = metadata.into_iter().collect();

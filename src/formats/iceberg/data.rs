@@ -224,7 +224,8 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
 /// Returns the JSON of each cell that is not null.
 fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
     let field = Field::new("", array.data_type().clone(), true);
-    let encoder = Encoder::new(&field, array, Style::Value.into()).ok_or("a column has a type that JSON lacks")?;
+    let encoder =
+        Encoder::new(&field, array, Style::Value.into()).ok_or("a column has a type that JSON does not support")?;
     let text = |row| {
         let mut json = Vec::new();
         encoder.write(row, &mut json)?;

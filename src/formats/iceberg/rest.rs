@@ -83,7 +83,7 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
 /// Another program has changed the copy.
 pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, String> {
     if own.location != copy.location {
-        return Err(format!("there is another table of this name there, in {}", copy.location));
+        return Err(format!("the external catalog has another table with this name, in {}", copy.location));
     }
     // Some catalogs write -1 for none.
     let current = copy.current_snapshot_id.filter(|id| *id != -1);

@@ -293,7 +293,7 @@ impl TryFrom<Value> for Type {
     type Error = &'static str;
 
     fn try_from(value: Value) -> Result<Type, &'static str> {
-        Type::from_json(&value).ok_or("a schema has a type that is not known here")
+        Type::from_json(&value).ok_or("a schema has an unsupported type")
     }
 }
 

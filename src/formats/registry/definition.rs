@@ -222,7 +222,7 @@ impl Parsed {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
         if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_REFERENCED {
-            return Err("the schemas that it refers to have more than 16 MiB together: refer to fewer".to_owned());
+            return Err("the schemas that it refers to have more than 16 MiB in total: refer to fewer".to_owned());
         }
         match kind {
             SchemaType::Avro => {
@@ -276,7 +276,7 @@ impl Parsed {
                 protobuf::compatibility::differences(reader, writer, roles)
             }
             _ => {
-                let problem = format!("{} has another type of schema than {}", roles.reader(), roles.writer());
+                let problem = format!("{} has a different schema type than {}", roles.reader(), roles.writer());
                 vec![Difference::new("SCHEMA_TYPE_CHANGED", "", problem, "keep the type, or use another subject")]
             }
         }

@@ -147,7 +147,7 @@ impl Parser {
         let mut json = Reader::with(text, Strictness::Standard);
         self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| match self.is_deep {
             true => format!("its JSON is nested more than {MAX_DEPTH} deep"),
-            false => format!("it is no JSON: {}", json.error()),
+            false => format!("it is not valid JSON: {}", json.error()),
         })
     }
 
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn what_is_no_json_is_refused() {
         for text in ["", "[1,]", "[,1]", "[1 2]", r#"{"a":1,}"#, "{1:1}", r#"{"a"}"#, "[] 1", "\"\\", "01", "NaN"] {
-            assert!(Document::parse(text.as_bytes()).unwrap_err().starts_with("it is no JSON"), "{text}");
+            assert!(Document::parse(text.as_bytes()).unwrap_err().starts_with("it is not valid JSON"), "{text}");
         }
         assert!(Document::parse(&[b'['; 100_000]).unwrap_err().contains("nested more than"));
     }

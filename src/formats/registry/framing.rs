@@ -50,18 +50,18 @@ impl fmt::Display for SchemaKey {
 pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey, Framed<'a>), &'static str> {
     if let Some(header) = header {
         let [1, rest @ ..] = header else { return Err("its header has no schema id of a known form") };
-        let (hash, indexes) = rest.split_first_chunk().ok_or("the schema id in its header is cut")?;
+        let (hash, indexes) = rest.split_first_chunk().ok_or("the schema id in its header is truncated")?;
         return Ok((SchemaKey::Guid(*hash), Framed { indexes: Some(indexes), data: value }));
     }
     match value {
         [0, 0, 0, 0, 0, a, b, c, d, data @ ..] | [0, a, b, c, d, data @ ..] => {
             match i32::from_be_bytes([*a, *b, *c, *d]) {
-                0 => Err("the id of its schema is 0"),
+                0 => Err("its schema id is 0"),
                 id => Ok((SchemaKey::Id(id), Framed { indexes: None, data })),
             }
         }
-        [0, ..] => Err("it ends within the id of its schema"),
-        _ => Err("it does not begin with the id of a schema: it was not written by a serializer with a registry"),
+        [0, ..] => Err("its schema id is truncated"),
+        _ => Err("it does not begin with a schema id: it was not written by a schema registry serializer"),
     }
 }
 
@@ -83,9 +83,9 @@ impl<'a> Framed<'a> {
         let whole = self.indexes.unwrap_or(self.data);
         let mut reader = Reader::new(whole);
         let count = reader.varint().map(unzigzag).filter(|count| (0..=MAX_DEPTH).contains(count));
-        for _ in 0..count.ok_or("the indexes of its message are damaged")? {
+        for _ in 0..count.ok_or("its message indexes are damaged")? {
             let index = reader.varint().filter(|index| unzigzag(*index) >= 0);
-            index.ok_or("the indexes of its message are damaged")?;
+            index.ok_or("its message indexes are damaged")?;
         }
         let indexes = &whole[..whole.len() - reader.rest().len()];
         Ok((indexes, if self.indexes.is_some() { self.data } else { reader.rest() }))

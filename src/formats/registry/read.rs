@@ -421,7 +421,7 @@ impl Image {
             let name = format!("version {number}");
             // A stored schema that this registry cannot parse has nothing to compare.
             let old = self.parsed(&version.definition, subject).map_err(|problem| {
-                Problem::new(42201, format!("version {number} of subject {subject} is no schema: {problem}"))
+                Problem::new(42201, format!("version {number} of subject {subject} is not a valid schema: {problem}"))
             })?;
             let mut add = |found: Vec<Difference>| {
                 let found = found.into_iter().take(MAX_DIFFERENCES);

@@ -158,7 +158,7 @@ impl Object<'_> {
     fn parse(json: &[u8]) -> Result<Object<'_>, String> {
         str::from_utf8(json).map_err(|error| error.to_string())?;
         check(json, Strictness::Standard).map_err(|error| error.to_string())?;
-        Ok(Object(raw::members(json).ok_or("it is no object")?))
+        Ok(Object(raw::members(json).ok_or("it is not an object")?))
     }
 
     fn text(&self, name: &str) -> Option<String> {

@@ -302,7 +302,7 @@ fn is_known(parts: &[&str]) -> bool {
 }
 
 fn part(text: &str) -> Result<String, Problem> {
-    percent::decode(text).ok_or_else(|| Problem::new(400, format!("{text} is no part of a URL")))
+    percent::decode(text).ok_or_else(|| Problem::new(400, format!("{text} is not a valid URL component")))
 }
 
 fn number(text: &str) -> Result<Number, Problem> {
@@ -332,7 +332,7 @@ fn object(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     match serde_json::from_slice(body) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(other) => Err(Problem::new(422, format!("the body is {other}: it must be an object"))),
-        Err(error) => Err(Problem::new(400, format!("the body is no JSON: {error}"))),
+        Err(error) => Err(Problem::new(400, format!("the body is not valid JSON: {error}"))),
     }
 }
 
@@ -354,10 +354,10 @@ impl Posted {
         let text = match object.get("schema") {
             Some(Value::String(text)) if !text.trim().is_empty() => text,
             Some(Value::String(_) | Value::Null) | None => return Err(wrong("Empty schema".to_owned())),
-            Some(_) => return Err(wrong("the schema is no text: it must be a JSON string".to_owned())),
+            Some(_) => return Err(wrong("the schema is not text: it must be a JSON string".to_owned())),
         };
         if text.len() > MAX_SCHEMA {
-            return Err(Problem::new(42209, format!("the schema has {} bytes: it may have {MAX_SCHEMA}", text.len())));
+            return Err(Problem::new(42209, format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len())));
         }
         let references = match object.get("references") {
             None | Some(Value::Null) => Vec::new(),

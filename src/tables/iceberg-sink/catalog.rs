@@ -60,7 +60,7 @@ impl Tables {
     /// Answers a request with this method and path, which may have a query.
     pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         if !matches!(method, "GET" | "HEAD") {
-            let sentence = "tables change only with their topics: this catalog is for reading";
+            let sentence = "tables change only with their topics: this catalog is read-only";
             return CatalogResponse::error(406, "UnsupportedOperationException", sentence);
         }
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
@@ -135,7 +135,7 @@ impl Tables {
         let (Some((id, Some(values))), Some(store)) = (&found, &self.store) else {
             return missing(match &found {
                 None => "there is no such topic",
-                Some(_) => "this topic is no table: set its iceberg.mode",
+                Some(_) => "this topic is not a table: set its iceberg.mode",
             });
         };
         let folder = Folder::of(store, &self.node.cluster_id, &folder_of(name, *id));
@@ -147,7 +147,7 @@ impl Tables {
             newest = open_table(folder.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
         }
         match newest {
-            Ok(None) => missing("there was no record that could not be read"),
+            Ok(None) => missing("the topic has had no invalid records"),
             Ok(Some((version, mut metadata))) => {
                 // DuckDB compares its times with its own clock, which may be behind this one.
                 metadata.metadata_log.clear();

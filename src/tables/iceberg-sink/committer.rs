@@ -238,7 +238,7 @@ impl TopicTables {
                         partition = range.partition,
                         from = next,
                         to = range.start,
-                        "records were deleted before they reached the table: it goes on at the first one that is left"
+                        "records were deleted before they reached the table: resuming at the earliest remaining record"
                     );
                 }
                 range.start = range.start.max(*next);

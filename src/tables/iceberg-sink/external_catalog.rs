@@ -172,7 +172,7 @@ impl ExternalCatalog {
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
         let answer = self.understood(self.exchange(&url, "POST", body, None).await?)?;
         let token = answer["access_token"].as_str().map(str::to_owned);
-        token.map(Some).ok_or_else(|| format!("{}:{} has given no token", url.host, url.port))
+        token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
     }
 
     fn at(&self, path: &str) -> Url {
@@ -204,7 +204,7 @@ impl ExternalCatalog {
         let response = tokio::select! {
             response = exchange(&self.connector.transport, tls, url, &headers, content) => response?,
             () = self.connector.clock.sleep(PATIENCE) => {
-                return Err(format!("{}:{}: no answer within {PATIENCE:?}", url.host, url.port));
+                return Err(format!("{}:{}: no response within {PATIENCE:?}", url.host, url.port));
             }
         };
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
@@ -216,7 +216,7 @@ impl ExternalCatalog {
             return Ok(body);
         }
         let reason = body["error"]["message"].as_str().or(body["error_description"].as_str()).unwrap_or_default();
-        Err(format!("{}:{} answers with HTTP status {status}: {reason}", self.url.host, self.url.port))
+        Err(format!("{}:{} returned HTTP status {status}: {reason}", self.url.host, self.url.port))
     }
 }
 
@@ -247,7 +247,7 @@ pub(super) fn options(values: &Values) -> Result<Vec<(String, String)>, String> 
             ));
         }
         if value.is_empty() {
-            return Err(format!("{}: the option {name} is empty: give it a value, or leave it out", key.name()));
+            return Err(format!("{}: the option {name} is empty: give it a value, or omit it", key.name()));
         }
     }
     Ok(options)
@@ -276,7 +276,7 @@ impl Tables {
             external.send(name, own).await
         };
         let warn = |error: &String| {
-            tracing::warn!(table = name, error, "could not send a commit to the other catalog: trying again later");
+            tracing::warn!(table = name, error, "could not send a commit to the external catalog: retrying later");
         };
         sent.await.inspect_err(warn).is_ok()
     }

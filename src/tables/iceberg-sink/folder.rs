@@ -171,7 +171,7 @@ impl Folder {
         for name in names {
             match self.store.objects().delete(&self.path(name_of(&name))).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => tracing::warn!(table = self.url, name, %error, "could not delete a file of a table"),
+                Err(error) => tracing::warn!(table = self.url, name, %error, "could not delete a table file"),
             }
         }
     }

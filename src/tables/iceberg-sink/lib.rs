@@ -280,8 +280,8 @@ impl Tables {
                     opened.inherit(store, heir, &self.node.shutdown, now).await.inspect_err(|_| {
                         tracing::warn!(
                             topic = led.name,
-                            "could not copy the table of the topic's origin. If its files are lost for good, delete the \
-                             topic's config remote.log.restore.from: the table then begins with the topic's records"
+                            "could not copy the table of the topic's origin. If its files are permanently lost, \
+                             delete the topic's config remote.log.restore.from: the table then begins with the topic's records"
                         )
                     })?;
                 }

@@ -156,7 +156,7 @@ impl Writing<'_> {
 fn why_no_json(value: &[u8]) -> String {
     let refused =
         json::decode(Arc::new(Schema::empty()), std::iter::once(value)).ok().and_then(|(_, mut bad)| bad.pop());
-    refused.map_or_else(|| "it is no valid JSON".to_owned(), |(_, reason)| reason)
+    refused.map_or_else(|| "it is not valid JSON".to_owned(), |(_, reason)| reason)
 }
 
 /// Returns a struct whose times are in microseconds, which is Iceberg's unit. If one has more digits, they are in a field

@@ -321,7 +321,7 @@ impl HeaderCells {
         }
         for at in self.ends[row] as usize..self.ends[row + 1] as usize {
             if self.pairs.as_ref().is_some_and(|nulls| nulls.is_null(at)) {
-                return Err(ClientError::Invalid("one of the headers is null: leave it out".into()));
+                return Err(ClientError::Invalid("one of the headers is null: omit it".into()));
             }
             let Some(key) = self.keys.get(at) else {
                 return Err(ClientError::Invalid("the key of one of the headers is null: it must be text".into()));

@@ -116,13 +116,13 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         let of_name = self.plan.hiding.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
-                 \"value.{name}\": leave out or rename one of them"
+                 \"value.{name}\": omit or rename one of them"
             )
         });
         let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
             format!(
-                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp cuts off: keep=True \
-                 keeps them in the value; or round the column"
+                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+                 keep=True keeps them in the value; or round the column"
             )
         });
         of_cells.into_iter().chain(of_name).chain(of_time).collect()

@@ -97,14 +97,14 @@ pub enum LocalError {
         state: &'static str,
     },
     /// Responses of this API cannot have an error.
-    #[error("{api} cannot be refused: clients do not send it, or its response has no error code")]
+    #[error("{api} cannot be rejected: clients do not send it, or its response has no error code")]
     CannotRefuse {
         /// The API.
         api: ApiKey,
     },
     /// Responses of this API cannot have an error for only one topic.
     #[error(
-        "{api} cannot be refused for one topic because its response has no per-topic error code (supported: {})",
+        "{api} cannot be rejected for one topic because its response has no per-topic error code (supported: {})",
         by_topic()
     )]
     CannotRefuseTopic {
@@ -118,7 +118,7 @@ pub enum LocalError {
         id: NodeId,
     },
     /// Fewer requests arrived than the broker should refuse.
-    #[error("broker {id} has not refused all requests of this fault, or interrupted them, after {within:?}")]
+    #[error("broker {id} has not rejected or interrupted all requests for this fault after {within:?}")]
     NotRefused {
         /// The broker.
         id: NodeId,

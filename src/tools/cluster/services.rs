@@ -60,7 +60,7 @@ impl Service {
     fn name(self) -> &'static str {
         match self {
             Service::SchemaRegistry => "schema registry",
-            Service::IcebergCatalog => "catalog of tables",
+            Service::IcebergCatalog => "Iceberg catalog",
         }
     }
 

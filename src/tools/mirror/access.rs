@@ -107,7 +107,7 @@ impl Mirror {
                     format!("the {side} has no authorizer: set authorizer.class.name there")
                 }
                 _ if error.retriable() => return None,
-                _ => format!("the {side} refuses: {error}"),
+                _ => format!("the {side} rejected the request: {error}"),
             };
             Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
         };

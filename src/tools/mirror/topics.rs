@@ -338,7 +338,7 @@ impl Mirror {
             edits.retain(|name, _| !configs::is_history(name));
             errors.remove(name);
             if let Some(topic) = found.get_mut(name) {
-                let reason = "the target refuses it, as an earlier release does".to_owned();
+                let reason = "the target rejected it, as earlier releases do".to_owned();
                 topic.left_out.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
             }
         }

@@ -31,7 +31,7 @@ pub fn markdown(scope: Scope) -> String {
     };
     for def in keys {
         let changes = if has_changes { format!("{} | ", changes(def)) } else { String::new() };
-        let range = if def.range == Range::Any { String::new() } else { def.range.text(def.unit) };
+        let range = if def.range == Range::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
         let (name, kind, text) = (def.name, kind(def), def.text.trim());
         // Writing to a String cannot fail.
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {changes}{text} |", default(def));

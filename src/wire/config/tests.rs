@@ -99,7 +99,7 @@ fn a_value_out_of_range_is_refused_with_what_it_must_be() {
     );
     assert_eq!(
         topic_error("cleanup.policy", "delete,shred"),
-        "cleanup.policy for topic \"flights\" is delete,shred: it must be one of compact, delete"
+        "cleanup.policy for topic \"flights\" is delete,shred: it must be one or more of compact, delete"
     );
     assert_eq!(topic_error("preallocate", "yes"), "preallocate for topic \"flights\" is yes: it must be true or false");
     assert_eq!(

@@ -217,7 +217,7 @@ impl KeyDef {
         if self.range.holds(&value, self.config_type) {
             Ok(value)
         } else {
-            Err(format!("it must be {}", self.range.text(self.unit)))
+            Err(format!("it must be {}", self.range.text(self.unit, self.config_type)))
         }
     }
 }
@@ -233,7 +233,10 @@ fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, Strin
             };
             Err(match def.range {
                 Range::Any => format!("it must be a whole number{unit}, from {least} to {most}"),
-                range => format!("it must be a whole number{unit}: {}, and at most {most}", range.text(def.unit)),
+                range => format!(
+                    "it must be a whole number{unit}: {}, and at most {most}",
+                    range.text(def.unit, def.config_type)
+                ),
             })
         }
     }
@@ -268,13 +271,14 @@ impl Range {
     }
 
     /// Returns the description of valid values, to follow "it must be".
-    pub fn text(&self, unit: Unit) -> String {
+    pub fn text(&self, unit: Unit, config_type: ConfigType) -> String {
         let words = |words: &[&str]| {
             let shown: Vec<_> = words.iter().map(|&word| if word.is_empty() { "\"\"" } else { word }).collect();
             shown.join(", ")
         };
         let unit = match unit {
             Unit::Count => "",
+            Unit::Bytes if matches!(self, Range::AtLeast(1) | Range::SpecialOrAtLeast(_, _, 1)) => " byte",
             Unit::Bytes => " bytes",
             Unit::Millis => " ms",
         };
@@ -289,6 +293,7 @@ impl Range {
                 format!("{special} ({meaning}) or from {least} to {most}{unit}")
             }
             Range::Fraction(least, most) => format!("from {least} to {most}"),
+            Range::OneOf(list) if config_type == ConfigType::List => format!("one or more of {}", words(list)),
             Range::OneOf(list) => format!("one of {}", words(list)),
             Range::OneOfIgnoringCase(list) => format!("one of {} (case-insensitive)", words(list)),
             Range::OneOfOrPrefix(list, prefix) => format!("one of {}, or {prefix}...", words(list)),

@@ -86,7 +86,7 @@ def of_data_dir() -> list[object]:
         10_000 - first,
         [(sensor, len(values), round(fmean(values), 2)) for sensor, values in enumerate(late)],
         True,
-        "'the rest and 0 later segments are left out'",
+        "'the rest and 0 later segments are skipped'",
         (True, True),
         "'read the topics through the broker, or stop it first'",
     ]

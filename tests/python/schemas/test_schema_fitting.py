@@ -135,7 +135,7 @@ def test_rows_are_checked_against_a_json_schema(topic: Subject, is_open: bool) -
     old = {"type": "object", "properties": properties, "required": ["id"], "additionalProperties": is_open}
     topic.register(old, "JSON")
     errors = send(topic, "json-schema", id=[1, 0, None], note=[None, "a", "b"], added=[True] * 3)
-    assert ('does not fit "minimum"' in errors[0], 'does not fit "required"' in errors[1]) == (True, True)
+    assert ('does not satisfy "minimum"' in errors[0], 'does not satisfy "required"' in errors[1]) == (True, True)
     new = json.loads(topic.latest()["schema"])
     [value] = [json.loads(message.value[5:]) for message in topic.messages()]
     jsonschema.validate(value, new)

@@ -136,7 +136,7 @@ def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) ->
         for value in (b"plain", b"\0\0\0\0\1\x08ab", b"\0\x7f\0\0\0", None):
             producer.send(name, value).result()
     topic = cluster.topic(name)
-    with pytest.raises(sl.KafkaError, match=rf"offset 1 of {name}-0 .* does not begin with the id of a schema"):
+    with pytest.raises(sl.KafkaError, match=rf"offset 1 of {name}-0 .* does not begin with a schema id"):
         topic.scan(value_format="schema").to_polars()
     rows = topic.scan(value_format="schema", errors="column", columns=["id"]).to_pyarrow().to_pylist()
     assert [row["id"] for row in rows] == ["a", None, None, None, None]

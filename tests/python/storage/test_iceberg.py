@@ -120,7 +120,7 @@ def test_a_table_is_found_only_by_those_who_may_read_it(monkeypatch, tmp_path):
         assert other.list_tables("topics") == []
         with pytest.raises(ForbiddenError, match="denied operation Read on topic orders"):
             other.load_table("topics.orders")
-        with pytest.raises(NoSuchTableError, match="there was no record that could not be read"):
+        with pytest.raises(NoSuchTableError, match="the topic has had no invalid records"):
             reader.load_table("topics.orders~dlq")
         with pytest.raises(UnauthorizedError):
             catalog(cluster)

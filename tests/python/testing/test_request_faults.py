@@ -38,7 +38,7 @@ def test_an_error_that_is_not_retriable_is_raised(cluster: sl.Cluster) -> None:
             with pytest.raises(sl.errors.MessageTooLargeError):
                 producer.send("t", "0").result()
         assert fault.remaining is None
-        with pytest.raises(TimeoutError, match="has not refused all requests"):
+        with pytest.raises(TimeoutError, match="has not rejected or interrupted all requests"):
             fault.wait(timeout=0.05)
         fault.end()
         assert producer.send("t", "0").result().offset == 0
@@ -181,5 +181,5 @@ def test_invalid_arguments_are_refused(cluster: sl.Cluster) -> None:
         broker.fail_requests("AlterPartition", error="REQUEST_TIMED_OUT")
     # Their responses have no error for a single topic.
     for api in ("JoinGroup", "ApiVersions", "AlterPartitionReassignments"):
-        with pytest.raises(sl.errors.InvalidRequestError, match=f"{api} cannot be refused for one topic.*Produce"):
+        with pytest.raises(sl.errors.InvalidRequestError, match=f"{api} cannot be rejected for one topic.*Produce"):
             broker.fail_requests(api, error="REQUEST_TIMED_OUT", topic="t")

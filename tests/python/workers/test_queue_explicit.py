@@ -60,7 +60,7 @@ def test_the_next_turn_is_an_error_until_the_job_is_decided(cluster: sl.Cluster,
         jobs = iter(queue)
         job = next(jobs)
         for _ in range(2):
-            with pytest.raises(InvalidRequestError, match=r"offset=0.* is undecided: put the work into `with job:`"):
+            with pytest.raises(InvalidRequestError, match=r"offset=0.* is undecided: do the work inside `with job:`"):
                 next(jobs)
         assert job.accept()
         assert next(jobs).offset == 1

@@ -61,7 +61,7 @@ impl Current {
             (Some(job), true) => {
                 self.set(py, &job);
                 Err(errors::invalid(format!(
-                    "the loop asks for the next job, but {} is undecided: put the work into `with job:`, or call \
+                    "the loop requested the next job, but {} is undecided: do the work inside `with job:`, or call \
                      job.accept(), job.release() or job.reject(). To hold several jobs, take them with queue.next()",
                     job.bind(py).repr()?
                 )))

@@ -42,7 +42,7 @@ pub(super) async fn handle(
     }
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| Resource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
-        let reason = "The client may not describe all topics that it subscribes to.";
+        let reason = "The client is not authorized to describe all topics that it subscribes to.";
         return Outcome::Reply(refused(Refused::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
     let client = (context.client_id(), context.client_host());

@@ -223,7 +223,7 @@ impl Context {
     /// for the response.
     pub(super) fn token_refused(&self, refusal: &Refusal) -> ErrorCode {
         let principal = self.connection.principal();
-        tracing::info!(%principal, reason = %refusal, "refused a request about delegation tokens");
+        tracing::info!(%principal, reason = %refusal, "rejected a delegation token request");
         refusal.code
     }
 

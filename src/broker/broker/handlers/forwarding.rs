@@ -67,7 +67,7 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
                         };
                     }
                     (ErrorCode::NOT_CONTROLLER, _) => {}
-                    (code, _) => return Reply::Close(format!("the controller refused a request: {code}")),
+                    (code, _) => return Reply::Close(format!("the controller rejected a request: {code}")),
                 },
                 Err(reason) => tracing::debug!(%reason, "the controller did not respond to a forwarded request"),
             }

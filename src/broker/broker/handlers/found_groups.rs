@@ -35,7 +35,7 @@ pub(super) async fn find<G>(
                 Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
             }
             Ok(Ok(group)) if !may_describe_topics(&group) => {
-                let message = "The group has topics that the client may not describe.";
+                let message = "The group has topics that the client is not authorized to describe.";
                 Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
             }
             Ok(Ok(group)) => Ok(group),

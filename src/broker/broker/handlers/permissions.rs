@@ -153,7 +153,7 @@ fn deny_configs(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, ne
 /// Returns the outcome that refuses a whole request.
 pub(super) fn refuse(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, code: ErrorCode) -> AnyOutcome {
     if has_no_response(api, request, context.version) {
-        return Outcome::Close(format!("a Produce request with acks=0 was refused: {code}"));
+        return Outcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }
     // Without a field for the error the response is merely empty (DescribeLogDirs before version 3).
     let refused = refusal::refuse_any(api, request, context.version, code);

@@ -65,7 +65,7 @@ fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: Er
         return None;
     }
     if permissions::has_no_response(header.api_key, request, header.api_version) {
-        return Some(Reply::Close(format!("a Produce request with acks=0 was refused: {code}")));
+        return Some(Reply::Close(format!("a Produce request with acks=0 was rejected: {code}")));
     }
     let response = refusal::refuse_any(header.api_key, request, header.api_version, code)?;
     Some(encode_reply(header, &*response))

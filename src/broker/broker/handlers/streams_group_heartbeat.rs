@@ -111,7 +111,7 @@ fn check_names(program: &Topology, context: &Context) -> Option<Refused> {
     }
     let may_describe = |name: &&str| context.authorize(Operation::Describe, Resource::topic(name));
     (!names.iter().all(may_describe)).then(|| {
-        let reason = "The client may not describe all topics of its topology.";
+        let reason = "The client is not authorized to describe all topics of its topology.";
         Refused::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)
     })
 }

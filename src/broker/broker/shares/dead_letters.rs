@@ -93,7 +93,7 @@ impl SharePartitions {
                 Err(obstacle) => {
                     if reported.as_ref() != Some(&obstacle) {
                         let (group, partition) = (&led.key.group_id, led.partition.id());
-                        tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record waits");
+                        tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
                     }
                     reported = Some(obstacle);
                 }

@@ -100,7 +100,7 @@ impl Telemetry {
             return Ok(());
         }
         self.store(instance, codec.unwrap_or_default(), metrics, limit * EXPANSION).map_err(|problem| {
-            tracing::warn!(client_id = sender.client_id, %instance, problem, "refused the metrics of a client");
+            tracing::warn!(client_id = sender.client_id, %instance, problem, "rejected client metrics");
             self.clients.lock().refused(instance, ErrorCode::INVALID_RECORD);
             ErrorCode::INVALID_RECORD
         })

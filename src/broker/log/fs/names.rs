@@ -76,7 +76,7 @@ pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
     let refused = |text: String| Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
     let (dir, name) = split(folder);
     if is_device(name) && reserves_devices(fs, dir) {
-        return refused(format!("the folder {name} {DEVICE}: keep this topic on another system"));
+        return refused(format!("the directory {name} {DEVICE}: keep this topic on another system"));
     }
     // A volume that distinguishes case hardly ever has this name, and so is not listed.
     let other = in_other_case(name);
@@ -86,7 +86,7 @@ pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
     let entries = fs.list(dir)?;
     match entries.iter().find(|entry| differ_in_case(&entry.name, name)) {
         Some(other) if entries.iter().all(|entry| entry.name != name) => refused(format!(
-            "{name} would share the folder {} of another topic, because this volume ignores case: delete one of the \
+            "{name} would share the directory {} of another topic, because this volume ignores case: delete one of the \
              topics, or use a volume that distinguishes case",
             other.name
         )),

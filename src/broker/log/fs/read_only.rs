@@ -23,7 +23,7 @@ impl ReadOnlyFs {
 }
 
 fn refused<T>(what: &str, path: &Path) -> io::Result<T> {
-    let text = format!("{what} {} is refused, because it is opened only to read", path.display());
+    let text = format!("{what} {} is not allowed, because it was opened read-only", path.display());
     Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, text))
 }
 

@@ -161,7 +161,7 @@ fn damage_in_a_file_is_reported_in_one_readable_line() {
     edit(&fs, "leader-epoch-checkpoint", |bytes| *bytes = [b"0\n1\n", &[0; 4000][..]].concat());
     let (_, report) = open(&shared, small());
     let [note] = &report.notes[..] else { panic!("{report:?}") };
-    assert!(note.contains("is not") || note.ends_with("...; created again"), "{note}");
+    assert!(note.contains("is not") || note.ends_with("...; recreated"), "{note}");
     assert!(note.len() < 500, "{note}");
 }
 

@@ -202,7 +202,7 @@ fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
     file.set_len(file.len().unwrap() - 3).unwrap();
     let found = look(&fs).unwrap();
     assert_eq!(read(&found.reader), whole[..whole.len() - 2]);
-    assert!(found.report.notes[0].contains("are left out"), "{:?}", found.report);
+    assert!(found.report.notes[0].contains("are skipped"), "{:?}", found.report);
     assert_eq!(found.report.truncated_at, Some(found.reader.log_end_offset()));
 }
 

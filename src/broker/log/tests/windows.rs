@@ -212,7 +212,7 @@ fn topics_that_differ_in_case_never_share_a_folder() {
     let mut log = create(&dir, "Orders").unwrap();
     let operations = disk.operations();
     for topic in ["orders", "ORDERS"] {
-        assert_refused(create(&dir, topic).map_err(io::Error::other), "would share the folder Orders-0");
+        assert_refused(create(&dir, topic).map_err(io::Error::other), "would share the directory Orders-0");
     }
     assert_refused(create(&dir, "aux.events").map_err(io::Error::other), "name of a device");
     assert_refused(copy_log(&*fs, at("/other"), at("/data/orders-0")).map_err(io::Error::other), "would share");

@@ -95,8 +95,8 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
         && !other.in_controlled_shutdown
     {
         let sentence = format!(
-            "a broker with the node id {id} still has a session: wait until that ends, or if that broker runs, give \
-             this one another node.id"
+            "a broker with the node id {id} still has a session: wait until it expires, or if that broker is still \
+             running, give this one another node.id"
         );
         return refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
     }

@@ -62,7 +62,7 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
         && let Some(other) = image.topics().find(|topic| topic_name::collide(&topic.name, &request.name))
     {
         let sentence = format!(
-            "topic '{}' collides with existing topic '{}': the names of metrics have '_' for '.'",
+            "topic '{}' collides with existing topic '{}': metric names replace '.' with '_'",
             request.name, other.name
         );
         return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));

@@ -166,7 +166,7 @@ impl<'a> Cells<'a> {
             },
             (View::Text(own), _) => match as_text(column, row, own) {
                 Ok(text) => take(text.as_deref().map_or(Datum::Null, Datum::Text)),
-                Err(problem) => take(Datum::Other(&format!("a value without a text ({problem})"))),
+                Err(problem) => take(Datum::Other(&format!("a value that cannot be converted to text ({problem})"))),
             },
             _ if self.is_null(row) => take(Datum::Null),
             _ => self.unfit(row, take),

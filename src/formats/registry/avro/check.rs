@@ -37,7 +37,9 @@ impl AvroSchema {
                         }
                     }
                     if let Some(default) = of_symbols.default.as_ref().filter(|default| !seen.contains(default)) {
-                        return Err(format!("enum {name} has the default {default:?}, which is none of its symbols"));
+                        return Err(format!(
+                            "enum {name} has the default {default:?}, which is not one of its symbols"
+                        ));
                     }
                 }
                 Kind::Record(record) => {
@@ -60,7 +62,7 @@ impl AvroSchema {
         match &field.default {
             Some(default) if !self.is_value(field.schema, default, 0, left) => Err(match *left {
                 0 => format!("has a default that takes more than {MAX_STEPS} steps to check: use a simpler one"),
-                _ => format!("has the default {default}, which is no {}", self.described(field.schema)),
+                _ => format!("has the default {default}, which is not a valid {}", self.described(field.schema)),
             }),
             _ => Ok(()),
         }
@@ -102,5 +104,7 @@ fn check_name(name: &str, what: &str) -> Result<(), String> {
     if name.chars().next().is_some_and(is_first) && name.chars().all(|c| is_first(c) || c.is_numeric()) {
         return Ok(());
     }
-    Err(format!("{what} {name:?}: a name has letters, digits and underscores, and does not begin with a digit"))
+    Err(format!(
+        "{what} {name:?}: a name may contain only letters, digits and underscores, and cannot begin with a digit"
+    ))
 }

@@ -28,7 +28,7 @@ pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: Roles<'_>) -
     let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
     check.types(reader.root(), writer.root(), "");
     if check.left == 0 {
-        let advice = "use fewer types in unions, and nest types less deep";
+        let advice = "use fewer types in unions, and nest types less deeply";
         check.found.push(Difference::new("TYPE_MISMATCH", "", "the schemas are too complex to compare", advice));
     }
     check.found
@@ -188,7 +188,7 @@ impl Check<'_> {
             path,
             problem,
             &format!("add {missing} to the union"),
-            "the registered version cannot read this branch, so leave it out",
+            "the registered version cannot read this branch, so omit it",
         );
     }
 

@@ -99,7 +99,7 @@ impl Parser {
     /// Splits a full name, or qualifies a simple one by `namespace`.
     fn name(&mut self, name: &str, namespace: &str) -> Result<Name, String> {
         let left = self.left.checked_sub(namespace.len());
-        self.left = left.ok_or("the full names of its types have more than 16 MiB together: use shorter namespaces")?;
+        self.left = left.ok_or("the full names of its types have more than 16 MiB in total: use shorter namespaces")?;
         Ok(Name::new(name, namespace))
     }
 
@@ -131,7 +131,7 @@ impl Parser {
             Value::String(name) => self.reference(name, namespace, Map::new()),
             Value::Array(branches) => self.union(branches, namespace, depth),
             Value::Object(object) => self.object(object, namespace, depth),
-            other => Err(format!("{other} is no type: a type is a name, a list or an object")),
+            other => Err(format!("{other} is not a type: a type is a name, a list or an object")),
         }
     }
 
@@ -270,10 +270,10 @@ impl Parser {
         let id = self.add(kind, properties);
         if let Some(name) = name {
             if primitive(&name.to_string()).is_some() {
-                return Err(format!("a type is named {name}, as a type of Avro itself"));
+                return Err(format!("a type is named {name}, which is a built-in Avro type"));
             }
             if self.names.contains_key(&name) {
-                return Err(format!("type {name} is defined twice: name it the second time"));
+                return Err(format!("type {name} is defined twice: refer to it by name the second time"));
             }
             self.names.insert(name, id);
         }
@@ -302,7 +302,7 @@ fn text_of(object: &Map<String, Value>, key: &str) -> Option<String> {
 fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {
     let list = value.as_array().map(|list| list.iter().map(|item| item.as_str().map(str::to_owned)));
     let list: Option<Vec<String>> = list.and_then(Iterator::collect);
-    list.ok_or_else(|| format!("{what} is {value}: it must be a list of texts"))
+    list.ok_or_else(|| format!("{what} is {value}: it must be a list of strings"))
 }
 
 /// Returns a text without comments, and with quotes around the numbers that JSON lacks.

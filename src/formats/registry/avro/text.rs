@@ -164,13 +164,13 @@ mod tests {
     fn schemas_that_avro_refuses_are_refused() {
         let field = |field: &str| format!(r#"{{"type":"record","name":"R","fields":[{{"name":"f",{field}}}]}}"#);
         for (text, reason) in [
-            ("string".to_owned(), "no JSON"),
-            (r#"{"type":"record","name":"1a","fields":[]}"#.to_owned(), "does not begin with a digit"),
+            ("string".to_owned(), "not valid JSON"),
+            (r#"{"type":"record","name":"1a","fields":[]}"#.to_owned(), "cannot begin with a digit"),
             (r#"{"type":"record","name":"a"}"#.to_owned(), "no list of \"fields\""),
             (r#"{"type":"enum","name":"a","symbols":["X","X"]}"#.to_owned(), "twice"),
-            (r#"{"type":"enum","name":"a","symbols":["X"],"default":"Y"}"#.to_owned(), "none of its symbols"),
+            (r#"{"type":"enum","name":"a","symbols":["X"],"default":"Y"}"#.to_owned(), "not one of its symbols"),
             (r#"["int","int"]"#.to_owned(), "int twice"),
-            (field(r#""type":"int","default":"1""#), "no int"),
+            (field(r#""type":"int","default":"1""#), "not a valid int"),
             (field(r#""type":["null","string"],"default":5"#), "union of null, string"),
             (field(r#""type":"Unknown""#), "field \"f\" of record R: type \"Unknown\" is not defined"),
         ] {

@@ -92,7 +92,7 @@ impl JsonSchema {
             Some(Value::String(name)) if TYPES.contains(&name.as_str()) => {}
             Some(Value::Array(names)) if names.iter().all(|name| TYPES.iter().any(|known| name == known)) => {}
             Some(other) => {
-                return Err(format!("{path}/type is {other}: it must be some of {}", TYPES.join(", ")));
+                return Err(format!("{path}/type is {other}: it must be one or more of {}", TYPES.join(", ")));
             }
         }
         // `required: true` beside a property is from draft 3, and has no effect.
@@ -118,7 +118,8 @@ impl JsonSchema {
                     }
                 }
                 (kind, value) => {
-                    must(*kind, value).ok_or_else(|| format!("{path} is {value}, which this keyword cannot be"))?;
+                    must(*kind, value)
+                        .ok_or_else(|| format!("{path} is {value}, which is invalid for this keyword"))?;
                 }
             }
         }

@@ -110,7 +110,7 @@ impl<'a> Check<'a> {
                 .any(|one| matches!(one, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
         {
             let (reader, writer) = (self.roles.reader(), self.roles.writer());
-            let problem = format!("{writer} has anyOf, so a value may fit several choices, and {reader} has oneOf");
+            let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");
             return vec![self.difference("COMBINED_TYPE_CHANGED", path, problem, "keep anyOf", "keep oneOf")];
         }
         // Each value keeps one schema of a choice, so all of them must be valid.
@@ -203,8 +203,8 @@ impl<'a> Check<'a> {
             return only;
         }
         let (reader, writer) = (self.roles.reader(), self.roles.writer());
-        let problem = format!("none of the choices in {reader} takes what {writer} allows");
-        let reads = "keep the choices that there were, and add others";
+        let problem = format!("none of the choices in {reader} accepts what {writer} allows");
+        let reads = "keep the existing choices, and add others";
         vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, reads, "keep to these choices")]
     }
 
@@ -218,7 +218,7 @@ impl<'a> Check<'a> {
             let difference = wrong.map(|value| {
                 let problem = format!("{writer} allows {value}, and {reader} does not");
                 let code = if ours.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
-                self.difference(code, path, problem, "keep the value", "leave it out")
+                self.difference(code, path, problem, "keep the value", "omit it")
             });
             return difference.into_iter().collect();
         }
@@ -317,7 +317,7 @@ impl<'a> Check<'a> {
                     &path,
                     problem,
                     "keep the property, or allow others",
-                    "the registered version does not know it: leave it out, or use another subject",
+                    "the registered version does not define it: omit it, or use another subject",
                 ));
             } else {
                 found.extend(differences);
@@ -399,7 +399,7 @@ impl<'a> Check<'a> {
                 if !fits {
                     let code = if value.is_array() { "DEPENDENCY_ARRAY_ADDED" } else { "DEPENDENCY_SCHEMA_ADDED" };
                     let problem = format!("{reader} has a condition for objects with {name:?} that {writer} lacks");
-                    found.push(self.difference(code, &path, problem, "leave it out", KEEP));
+                    found.push(self.difference(code, &path, problem, "omit it", KEEP));
                 }
             }
         }

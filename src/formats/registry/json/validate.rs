@@ -94,7 +94,7 @@ impl<'a> Validator<'a> {
         let Some((keyword, wanted)) = condition else { return Err(format!("{path}the schema allows no value here")) };
         let value = document.text(value, false, &Edits::new());
         let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &Edits::new());
-        Err(format!("{path}{value:.80} does not fit {keyword:?}: {wanted:.200}"))
+        Err(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}"))
     }
 }
 

@@ -26,7 +26,7 @@ impl ProtoFile {
 type Decoded<T> = Result<T, &'static str>;
 
 fn text(bytes: &[u8]) -> Decoded<String> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8")
+    String::from_utf8(bytes.to_vec()).map_err(|_| "a string is not UTF-8")
 }
 
 fn number(value: u64) -> i32 {
@@ -81,7 +81,7 @@ struct RawField {
 /// Returns a message. `has_labels` says whether each field is written with a label.
 fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Message> {
     if depth > MAX_DEPTH {
-        return Err("messages contain each other too deep");
+        return Err("messages are nested too deeply");
     }
     let (mut message, mut fields) = (Message::default(), Vec::new());
     for field in wire::fields(bytes) {

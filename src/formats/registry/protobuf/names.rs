@@ -75,7 +75,7 @@ impl ProtoSchema {
         }
         if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MAX_NAMES {
             let advice = "use shorter names for packages and messages";
-            return Err(format!("the full names of its types and fields take more than 64 MiB together: {advice}"));
+            return Err(format!("the full names of its types and fields take more than 64 MiB in total: {advice}"));
         }
         let written = files[0].1.clone();
         files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));

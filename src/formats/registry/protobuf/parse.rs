@@ -57,7 +57,7 @@ impl Parser {
     }
 
     fn next(&mut self) -> Result<TokenKind, String> {
-        let token = self.tokens.get(self.at).ok_or("the text ends too early")?;
+        let token = self.tokens.get(self.at).ok_or("unexpected end of input")?;
         self.at += 1;
         Ok(token.kind.clone())
     }
@@ -77,24 +77,24 @@ impl Parser {
     fn sign(&mut self, sign: char) -> Result<(), String> {
         match self.next()? {
             TokenKind::Sign(next) if next == sign => Ok(()),
-            other => Err(format!("{} is where {sign:?} must be", shown(&other))),
+            other => Err(format!("expected {sign:?}, found {}", shown(&other))),
         }
     }
 
     fn word(&mut self) -> Result<String, String> {
         match self.next()? {
             TokenKind::Word(word) => Ok(word),
-            other => Err(format!("{} is where a name must be", shown(&other))),
+            other => Err(format!("expected a name, found {}", shown(&other))),
         }
     }
 
     fn name(&mut self) -> Result<String, String> {
         let name = self.word()?;
-        if name.contains('.') { Err(format!("{name} is no simple name")) } else { Ok(name) }
+        if name.contains('.') { Err(format!("{name} is not a simple name")) } else { Ok(name) }
     }
 
     fn text(&mut self) -> Result<Vec<u8>, String> {
-        let TokenKind::Text(mut text) = self.next()? else { return Err("a text in quotes must be here".to_owned()) };
+        let TokenKind::Text(mut text) = self.next()? else { return Err("expected a quoted string".to_owned()) };
         while let Some(TokenKind::Text(more)) = self.peek() {
             text.extend_from_slice(more);
             self.at += 1;
@@ -103,7 +103,7 @@ impl Parser {
     }
 
     fn utf8(&mut self) -> Result<String, String> {
-        String::from_utf8(self.text()?).map_err(|_| "a text is not UTF-8".to_owned())
+        String::from_utf8(self.text()?).map_err(|_| "a string is not UTF-8".to_owned())
     }
 
     fn integer(&mut self) -> Result<i32, String> {
@@ -116,9 +116,9 @@ impl Parser {
                     None => (number.as_str(), 10),
                 };
                 i32::from_str_radix(&format!("{sign}{digits}"), radix)
-                    .map_err(|_| format!("{sign}{number} is no int32"))
+                    .map_err(|_| format!("{sign}{number} is not an int32"))
             }
-            other => Err(format!("{} is where a number must be", shown(&other))),
+            other => Err(format!("expected a number, found {}", shown(&other))),
         }
     }
 
@@ -171,7 +171,7 @@ impl Parser {
                 }
                 // A visibility of an edition.
                 "export" | "local" if matches!(file.syntax, Syntax::Edition(_)) => {}
-                other => return Err(format!("{other} is no part of a file")),
+                other => return Err(format!("{other} is not a valid top-level statement")),
             }
         }
         Ok(file)
@@ -196,7 +196,7 @@ impl Parser {
                 }
                 TokenKind::Sign('=') => break,
                 TokenKind::Sign('.') => name.push('.'),
-                other => return Err(format!("{} is no name of an option", shown(&other))),
+                other => return Err(format!("{} is not a valid option name", shown(&other))),
             }
         }
         Ok(ProtoOption { name, value: self.constant()? })
@@ -229,7 +229,7 @@ impl Parser {
             _ => match self.next()? {
                 TokenKind::Number(number) => Ok(Constant::Number(format!("{sign}{number}"))),
                 TokenKind::Word(word) => Ok(Constant::Word(format!("{sign}{word}"))),
-                other => Err(format!("{} is no value of an option", shown(&other))),
+                other => Err(format!("{} is not a valid option value", shown(&other))),
             },
         }
     }
@@ -255,7 +255,7 @@ impl Parser {
 
     fn message_body(&mut self, name: String, doc: String, depth: usize) -> Result<Message, String> {
         if depth > MAX_DEPTH {
-            return Err(format!("messages contain each other more than {MAX_DEPTH} deep"));
+            return Err(format!("messages are nested more than {MAX_DEPTH} deep"));
         }
         let mut message = Message { name, doc, ..Message::default() };
         self.sign('{')?;
@@ -339,7 +339,7 @@ impl Parser {
             }
             let field = self.field(doc, Some(index), &mut message.messages, depth)?;
             if field.label.is_some() {
-                return Err(format!("field {} in a oneof has a label: leave it out", field.name));
+                return Err(format!("field {} in a oneof has a label: omit it", field.name));
             }
             message.fields.push(field);
         }
@@ -426,7 +426,7 @@ impl Parser {
             return Ok((first, first));
         }
         let last = if self.is_word("max") { MAX_NUMBER } else { self.integer()? };
-        if last < first { Err(format!("{first} to {last} is no range")) } else { Ok((first, last)) }
+        if last < first { Err(format!("{first} to {last} is not a valid range")) } else { Ok((first, last)) }
     }
 
     fn reserved(&mut self, ranges: &mut Vec<(i32, i32)>, names: &mut Vec<String>) -> Result<(), String> {
@@ -489,7 +489,7 @@ impl Parser {
                 continue;
             }
             if !self.is_word("rpc") {
-                return Err(format!("service {} has something else than rpc and option", service.name));
+                return Err(format!("service {} may contain only rpc and option statements", service.name));
             }
             let mut method = Method { name: self.name()?, doc, ..Method::default() };
             method.request = self.message_name()?;

@@ -411,8 +411,8 @@ service Orders {
             ("required int32 a = 1;", "proto3 has only optional and repeated"),
             ("reserved 1;\nint32 a = 1;", "reserved"),
             ("map<float, int32> a = 1;", "cannot have float as its key"),
-            ("int32 a = ;", "where a number must be"),
-            ("int32 a = 1", "where ';' must be"),
+            ("int32 a = ;", "expected a number, found"),
+            ("int32 a = 1", "expected ';', found"),
             ("string a = \"x", "no closing quote"),
         ] {
             let error = ProtoFile::parse(&format!("syntax = \"proto3\";\nmessage M {{\n{body}\n}}")).unwrap_err();

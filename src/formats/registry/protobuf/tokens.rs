@@ -101,7 +101,7 @@ impl Lexer<'_> {
             }
             None => {
                 let end = self.rest[2..].find("*/").map(|at| at + 2);
-                let end = end.ok_or_else(|| format!("line {}: a comment has no end", self.line))?;
+                let end = end.ok_or_else(|| format!("line {}: a comment is not terminated", self.line))?;
                 let lines = self.rest[2..end].trim_matches('*').lines();
                 let lines = lines.map(|line| line.trim().trim_start_matches('*').trim());
                 (lines.collect::<Vec<_>>().join("\n").trim().to_owned(), end + 2)
@@ -136,7 +136,7 @@ impl Lexer<'_> {
     }
 
     fn text(&mut self, quote: char) -> Result<Vec<u8>, String> {
-        let no_end = || format!("line {}: a text has no closing quote", self.line);
+        let no_end = || format!("line {}: a string has no closing quote", self.line);
         let bytes = self.rest.as_bytes();
         let (mut text, mut at) = (Vec::new(), 1);
         loop {

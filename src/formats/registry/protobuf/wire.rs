@@ -61,16 +61,16 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let tag = self.varint().ok_or("a tag is cut")?;
+        let tag = self.varint().ok_or("a tag is truncated")?;
         let number =
             u32::try_from(tag >> 3).ok().filter(|number| *number != 0).ok_or("a field has an invalid number")?;
         let value = match tag & 7 {
-            0 => Value::Varint(self.varint().ok_or("a number is cut")?),
-            1 => Value::Fixed64(u64::from_le_bytes(self.take().ok_or("a number of 8 bytes is cut")?)),
+            0 => Value::Varint(self.varint().ok_or("a number is truncated")?),
+            1 => Value::Fixed64(u64::from_le_bytes(self.take().ok_or("an 8-byte number is truncated")?)),
             2 => Value::Bytes(self.bytes().ok_or("a value is longer than its message")?),
             3 => Value::StartGroup,
             4 => Value::EndGroup,
-            5 => Value::Fixed32(u32::from_le_bytes(self.take().ok_or("a number of 4 bytes is cut")?)),
+            5 => Value::Fixed32(u32::from_le_bytes(self.take().ok_or("a 4-byte number is truncated")?)),
             _ => return Err("a field has an invalid type"),
         };
         Ok(Some((number, value)))
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         let mut depth = 1;
         loop {
             let before = self.rest.len();
-            match self.field()?.ok_or("a group has no end")?.1 {
+            match self.field()?.ok_or("a group is not terminated")?.1 {
                 Value::StartGroup => depth += 1,
                 Value::EndGroup => depth -= 1,
                 _ => {}

@@ -315,7 +315,7 @@ fn headers_are_lists_or_maps_and_an_invalid_one_fails_only_its_row() {
     let made = made(lists.slice(0, 3));
     assert_eq!(made[0], Ok(vec![("k".to_owned(), Some(b"v".to_vec()))]));
     assert_eq!(made[1], Err("the key of one of the headers is null: it must be text".to_owned()));
-    assert_eq!(made[2], Err("one of the headers is null: leave it out".to_owned()));
+    assert_eq!(made[2], Err("one of the headers is null: omit it".to_owned()));
 }
 
 #[test]

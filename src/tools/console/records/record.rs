@@ -133,11 +133,12 @@ impl Encoded {
     ) -> Result<Option<(Data, String)>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
-        let text = json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not fit: {reason}"))?;
+        let text =
+            json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not match the data: {reason}"))?;
         if matches!(*schema.parsed, Parsed::Json(_))
             && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
         {
-            return Err(format!("{key} does not fit: {error}"));
+            return Err(format!("{key} does not match the data: {error}"));
         }
         let data = Data::new(text.as_bytes(), cut.bytes);
         let size = if data.is_cut { data.size } else { self.bytes.len() };

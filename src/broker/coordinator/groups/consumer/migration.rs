@@ -41,7 +41,7 @@ pub fn upgrade(
         return refused("They are not consumers.");
     }
     if classic.members().len() >= config.max_size {
-        return refused("They are more than group.consumer.max.size allows.");
+        return refused("There are more of them than group.consumer.max.size allows.");
     }
     let mut members = BTreeMap::new();
     for member in classic.members().values() {

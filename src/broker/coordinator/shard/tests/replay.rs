@@ -37,7 +37,7 @@ fn records_of_other_kinds_are_skipped_and_damaged_ones_reported() {
     // A kind of record that later versions may have.
     shard.replay(Bytes::from_static(b"\0\x63\0\x01g"), Some(Bytes::from_static(b"\0\0\0\0\0\x01")), None).unwrap();
     let short = shard.replay(Bytes::from_static(b"\0"), None, None).unwrap_err();
-    assert_eq!(short.to_string(), "a record's key has 1 bytes: it must begin with a type of two");
+    assert_eq!(short.to_string(), "a record's key has 1 bytes: it must begin with a two-byte type");
     assert!(shard.replay(Bytes::from_static(b"\0\x02\0\x09g"), None, None).is_err());
     assert!(shard.replay(Bytes::from_static(b"\0\x02\0\x01g"), Some(Bytes::from_static(b"\0\x63")), None).is_err());
     assert_eq!(shard.replay_count(), ReplayCount { applied: 0, skipped: 1, damaged: 3 });
