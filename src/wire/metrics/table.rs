@@ -73,7 +73,7 @@ macro_rules! metrics {
 metrics! {
     // Requests.
     Requests Counter "kafka_network_requestmetrics_requests" [request version]
-        "Requests received. The Fetch count includes requests also counted as FetchConsumer or FetchFollower.";
+        "Requests received. FetchConsumer and FetchFollower requests are also counted under Fetch.";
     RequestErrors Counter "kafka_network_requestmetrics_errors" [request error]
         "Errors returned. A response can contain one error per partition.";
     RequestTime Summary "kafka_network_requestmetrics_totaltimems" [request]
@@ -185,7 +185,7 @@ metrics! {
     VolumeReserve Gauge "strandline_log_dir_reserve_bytes" [logDirectory]
         "Reserved disk space. The node rejects records when free space falls below this value.";
     StrayFolders Gauge "strandline_log_dir_stray_folders" [logDirectory]
-        "Directories set aside because they match no partition. An operator must remove them.";
+        "Directories renamed with a -stray suffix because they do not belong to any partition. An operator must remove them.";
 
     // The health of this node.
     Ready Gauge "strandline_node_ready" []
@@ -193,7 +193,7 @@ metrics! {
     Problem Gauge "strandline_node_problem" [cause]
         "1 while the node has the problem named in the cause label, otherwise 0.";
     QuorumContactAge Gauge "strandline_quorum_contact_age_seconds" []
-        "Time since last contact with the active controller. The active controller reports its last contact with a majority of voters.";
+        "Time since last contact with the active controller. On the active controller, time since last contact with a majority of voters.";
     MetadataAge Gauge "strandline_metadata_age_seconds" []
         "Time since the node's metadata was last up to date.";
     MetadataLag Gauge "strandline_metadata_lag_entries" []
@@ -201,9 +201,9 @@ metrics! {
     Voters Gauge "strandline_quorum_voters" []
         "Voters in the metadata quorum.";
     VoterSilence Gauge "strandline_quorum_voter_silence_seconds" [voter]
-        "How long a voter has been unresponsive. Reported by the active controller and by nodes that cannot find one.";
+        "How long a voter has been unresponsive. Reported by the active controller, and by any node that cannot find an active controller.";
     CertificateExpiry Gauge "strandline_certificate_expiry_days" [listener subject]
-        "Days until any certificate in the listener's chain expires, including the CA's. Negative after expiry.";
+        "Days until the earliest expiry in the listener's certificate chain, including the CA certificate. Negative after expiry.";
 
     // Partitions, from their leaders.
     EndOffset Gauge "kafka_topic_partition_current_offset" [topic partition]
@@ -223,7 +223,7 @@ metrics! {
 
     // Iceberg tables, from the brokers that commit them.
     TableLag Gauge "strandline_iceberg_table_lag_seconds" [topic]
-        "Time since the Iceberg table last contained all committed records. Normally at most iceberg.target.lag.ms.";
+        "Time since the Iceberg table was last caught up with the topic's committed records. Normally at most iceberg.target.lag.ms.";
 
     // Consumer groups, from their coordinators.
     Members Gauge "kafka_consumergroup_members" [consumergroup]
@@ -247,11 +247,11 @@ metrics! {
     ShareLocked Gauge "strandline_sharegroup_locked" [consumergroup topic partition]
         "Records locked by share group members. Reported by the leader.";
     ShareGivenUp Counter "strandline_sharegroup_given_up" [consumergroup topic partition]
-        "Records that a share group rejected, dead-lettered or dropped at the delivery limit.";
+        "Share group records that were rejected, sent to a dead-letter topic, or dropped after reaching the delivery limit.";
 
     // Clients that push their metrics to this broker.
     ClientInstances Gauge "kafka_server_client_metrics_instance_count" []
-        "Clients that push metrics to this broker or have requested their subscriptions.";
+        "Clients that push metrics to this broker or have asked it which metrics to push.";
     ClientInfo Gauge "strandline_client_info" [client_id client_instance_id software attributes]
         "1 for each telemetry client, labeled with its library and attributes, such as group_id=billing.";
     ClientGauge Gauge "strandline_client_gauge" [client_id client_instance_id metric attributes]
