@@ -58,11 +58,11 @@ class MirrorStatus(PipelineStatus):
     failures: dict[str, str]
     """Why each failed topic cannot be copied."""
     failovers: dict[str, list[int]]
-    """The end offset of each partition at the failover, for the topics that had one. The copy lacks later records."""
+    """The end offset of each partition at failover, for topics that failed over. Later records were not copied."""
     groups: dict[str, bool]
     """Whether each of the source's consumer groups exists on the target."""
     left_out: list[str]
-    """What is not copied, such as users or a config, each with the reason."""
+    """The items that are not copied, such as users or configs, and the reason for each."""
 
     def __repr__(self) -> str:
         """Show the lag, and the state of each topic."""
@@ -171,7 +171,8 @@ class Mirror(BaseJob[MirrorStatus]):
     topics : str, Topic or list of those, optional
         The topics to copy. The default is all non-internal topics, including those created later.
     start : {"earliest", "latest"}, time or duration, default "earliest"
-        Where to start the topics that a run creates at startup. A duration such as "1h" counts back.
+        Where to start copying. A duration such as "1h" means one hour ago. Applies only to topics that the mirror
+        creates at startup.
     config : dict, optional
         Topic configs that override those copied from the source.
     groups : bool, default True
@@ -197,7 +198,7 @@ class Mirror(BaseJob[MirrorStatus]):
         schemas: bool = True,
         acls: bool = False,
     ) -> None:
-        """Describe it; sends no request yet."""
+        """Create the mirror without sending a request."""
         if not (isinstance(source, str) or hasattr(source, "_source")):
             raise TypeError(f"source is a {type(source).__name__}: it must be a Client, a Cluster or 'host:port'")
         try:
@@ -237,7 +238,7 @@ class Mirror(BaseJob[MirrorStatus]):
             return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
-        """Copy until Ctrl-C, or until every topic is writable. A failed topic is logged, and the others continue.
+        """Copy until Ctrl-C, or until every topic is writable. Topic failures are logged and do not stop other topics.
 
         Parameters
         ----------
@@ -252,13 +253,13 @@ class Mirror(BaseJob[MirrorStatus]):
         Raises
         ------
         MirrorError
-            If a cluster is unreachable at startup, or every topic already exists on the target with another origin.
-            With `until`, also if any topic fails.
+            If a cluster is unreachable at startup, or every topic already exists on the target and is not a copy of
+            this source. With `until`, a failure in any topic also raises this error.
         """
         return super().run(until)
 
     def status(self) -> MirrorStatus:
-        """Query both clusters. This changes nothing, and works whether or not the mirror is running.
+        """Query both clusters. This call is read-only, and works whether or not the mirror is running.
 
         Returns
         -------
@@ -285,7 +286,8 @@ class Mirror(BaseJob[MirrorStatus]):
         Parameters
         ----------
         timeout : float, str or timedelta, default 30.0
-            How long to wait for the copy to match the source for two consecutive seconds.
+            The maximum time to wait for the copy to catch up. The copy must match the source for two consecutive
+            seconds.
 
         Returns
         -------
@@ -295,9 +297,9 @@ class Mirror(BaseJob[MirrorStatus]):
         Raises
         ------
         MirrorError
-            If a topic has failed, is behind, is still being written or has an open transaction; all topics then stay
-            read-only. Also if the source received records during the promotion; the topics are then writable, and the
-            error lists the offsets.
+            If a topic has failed, is behind, is still receiving writes or has an open transaction. All topics then stay
+            read-only. Also raised if the source received records during the promotion. In that case, the topics are
+            writable, and the error lists the offsets.
         """
         topics, left_out = self._native().promote(convert.duration("timeout", timeout))
         for sentence in left_out:

@@ -166,7 +166,7 @@ class Hits(_NativeTable):
     | `key`, `value`, `headers` | Content as text. Data with a schema is shown as JSON, and binary data is escaped |
     | `transaction` | `"committed"`, `"aborted"` or `"open"`, or null for a non-transactional record |
     | `committed_by` | Groups that have committed past the record |
-    | `waiting_for` | Groups with offsets or assignments in the topic that have not yet committed past the record |
+    | `waiting_for` | Groups that have offsets or assignments in the topic but have not committed past the record |
 
     Examples
     --------
@@ -204,17 +204,17 @@ class Hits(_NativeTable):
 
 
 class Jobs(_Table[dict[str, Any]]):
-    """The jobs of a cluster, as returned by `Client.jobs`: a table with one row per job, sorted by name.
+    """A table of a cluster's jobs sorted by name, returned by `Client.jobs`.
 
-    | column | content |
+    | Column | Description |
     |---|---|
-    | `name`, `kind` | the kind is "pipeline", "view", "export", "capture" or "sink" |
+    | `name`, `kind` | Job name and kind: "pipeline", "view", "export", "capture" or "sink" |
     | `state` | "running", "waiting", "retrying", "failed", "stopped" or "lost" |
-    | `inputs`, `outputs` | topics, directories and database tables |
-    | `lag` | unprocessed records, or WAL bytes for a capture; null if it cannot be measured |
-    | `last_success` | when the job last committed a micro-batch or found itself caught up |
-    | `error` | why the job failed or is retrying |
-    | `host` | where the job last ran |
+    | `inputs`, `outputs` | Topics, directories and database tables |
+    | `lag` | Unprocessed records, or WAL bytes for a capture; null if it cannot be measured |
+    | `last_success` | When the job last committed a micro-batch or confirmed that it was caught up |
+    | `error` | Why the job failed or is retrying |
+    | `host` | Where the job last ran |
 
     Examples
     --------
@@ -235,7 +235,7 @@ class Jobs(_Table[dict[str, Any]]):
 
     @property
     def unreadable(self) -> list[str]:
-        """The state topics that were skipped, because they are unavailable or the client may not read them."""
+        """The state topics that were skipped because they are unavailable or the client lacks read permission."""
         return list(self._unreadable)
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:

@@ -159,8 +159,8 @@ Mask: TypeAlias = (
 )
 """The data to mask in `Client.snapshot`.
 
-Either a list of field names, or a function that receives a record's topic, key, value and
-optionally headers, and returns the replacement key, value and headers.
+Either a list of field names, or a function. The function receives a record's topic, key, value and,
+optionally, headers. It returns the replacement key, value and headers.
 """
 
 RebalanceCallback: TypeAlias = Callable[[list[TopicPartition]], object]

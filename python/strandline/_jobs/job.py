@@ -56,7 +56,7 @@ class BaseJob(ABC, Generic[StatusT]):
             halt([earlier])
 
     def run(self, until: Literal["latest", "end"] | None = None) -> StatusT:
-        """Run the job in the calling thread until Ctrl-C, taking over from any process that runs it.
+        """Run the job in the calling thread until Ctrl-C, taking over from any process already running it.
 
         Parameters
         ----------
@@ -66,7 +66,7 @@ class BaseJob(ABC, Generic[StatusT]):
         Returns
         -------
         JobStatus
-            The rows `read`, `written` and `rejected`, and the `lag`.
+            The number of rows `read`, `written` and `rejected`, and the `lag`.
 
         Raises
         ------
@@ -98,18 +98,18 @@ class BaseJob(ABC, Generic[StatusT]):
         Returns
         -------
         Run
-            A handle to monitor and stop the job. It is a context manager, and a live display in notebooks.
+            A handle to monitor and stop the job. It is a context manager, and displays live progress in notebooks.
         """
         self._stop_earlier()
         return Run(self._new_runner(None))
 
     def status(self) -> StatusT:
-        """Measure the job's lag. This changes nothing, and works whether or not the job is running.
+        """Measure the job's lag. This call is read-only, and works whether or not the job is running.
 
         Returns
         -------
         JobStatus
-            The lag, and the row counts if the job is running in this process through `start`.
+            The lag. Row counts are included if the job is running in the background in this process.
         """
         if (run := running_here(self._client, JobId(self._kind, self.name))) is not None:
             status: StatusT = run.status()
@@ -117,16 +117,17 @@ class BaseJob(ABC, Generic[StatusT]):
         return self._new_runner(None).saved_status()
 
     def delete(self, *, outputs: bool = False) -> None:
-        """Delete everything the job created for itself, which frees its name. Does nothing if it has never run.
+        """Delete the job's internal state so that its name can be reused. Does nothing if the job has never run.
 
-        This removes its checkpoint, internal topics and consumer group, a capture's replication slot and publication,
-        and a sink's bookkeeping rows.
+        This removes the checkpoint, internal topics and consumer group. It also removes a capture's replication slot
+        and auto-created publication, or a sink's bookkeeping rows.
 
         Parameters
         ----------
         outputs : bool, default False
-            Also delete its rejected rows and output topics, unless they held records before the job. Files and
-            database tables are never deleted.
+            Also delete the job's rejected rows and output topics. Topics that may contain other programs' records are
+            kept, such as a pipeline output that was not empty when first used. Files and database tables are never
+            deleted.
 
         Raises
         ------

@@ -65,8 +65,8 @@ def _stop_all() -> None:
 class Run(Generic[StatusT]):
     """A job running in a background thread, as returned by `start`. `LivePipeline` is an alias.
 
-    The job runs until `stop()`, the end of a ``with`` block, or an error, which every method then raises. A notebook
-    displays its newest rows, throughput and lag, and keeps them current.
+    The job runs until you call `stop()` or leave the ``with`` block. If the job fails, every method raises its error. A
+    notebook displays the job's newest rows, throughput and lag, and keeps them current.
 
     Examples
     --------
@@ -137,7 +137,7 @@ class Run(Generic[StatusT]):
         return self._runner.status if lag is None else self._runner.status._with(lag=lag)
 
     def catch_up(self, timeout: Duration | None = None) -> StatusT:
-        """Block until the output includes everything that was acknowledged before this call.
+        """Block until the output reflects every input record that was acknowledged before this call.
 
         Upstream jobs running in this process catch up first. Rows in a pipeline's open windows stay pending.
 
@@ -156,7 +156,7 @@ class Run(Generic[StatusT]):
         TimeoutError
             If the job has not caught up in time. It keeps running.
         JobError
-            If the job fails or is stopped first, or an upstream job is failed or lost.
+            If the job fails or is stopped first, or an upstream job is in the "failed" or "lost" state.
         """
         from concurrent.futures import Future, wait
 

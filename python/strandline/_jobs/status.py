@@ -59,11 +59,12 @@ class JobStatus(_Counts):
 class PipelineStatus(JobStatus):
     """The progress of a pipeline, sink or capture since it started.
 
-    As a tuple, it contains the rows ``read``, ``written`` and ``rejected``, the ``lag`` in records, and ``closed``: the
-    end of the last closed window, in milliseconds since the epoch.
+    As a tuple, it contains the number of rows ``read``, ``written`` and ``rejected``, the ``lag`` in records, and
+    ``closed``: the end of the last closed window, in milliseconds since the epoch.
 
     An accepted row is either ``used`` (passed to the query) or ``waiting`` in an open window. Both counts include rows
-    that an earlier run left waiting. ``waits_for`` names the partition, topic or upstream pipeline that blocks it.
+    that an earlier run left waiting. ``waits_for`` names the partition, topic or upstream pipeline that is blocking
+    progress.
 
     For a capture, ``lag`` is in WAL bytes, and ``wal_bytes`` is the WAL that its replication slot retains.
 
@@ -86,7 +87,7 @@ class PipelineStatus(JobStatus):
 
     @property
     def closed_at(self) -> datetime | None:
-        """The end of the last closed window, in UTC; `None` if there is none, or it is after the year 9999."""
+        """The end of the last closed window, in UTC; `None` if no window has closed or the year exceeds 9999."""
         if self.closed is not None:
             with suppress(OverflowError):
                 return datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(milliseconds=self.closed)

@@ -198,9 +198,9 @@ def replay(
         Headers (`"header:trace"`) and JSON fields (`"card.number"`) to ignore. Timestamps and offsets
         are always ignored.
     by : {"key", "offset"}, default "key"
-        Whether to pair records in order within each key or within each partition. With `"key"`, order
-        is ignored if a key's records span multiple partitions or may originate from several. Records
-        without a key are treated as one key.
+        Whether to pair records in order within each key or within each partition. With `"key"`, order is
+        ignored for any key whose records span several output partitions or may come from several input
+        partitions. Records without a key are treated as one key.
     topics : str, Topic or list of str or Topic, optional
         Topics to compare. Defaults to those that either version wrote to.
     rewind : bool, default True

@@ -61,7 +61,7 @@ class Run:
 
     @property
     def stopping(self) -> bool:
-        """Whether the program should shut down gracefully. If it never checks this, it receives SIGTERM."""
+        """Whether the program should shut down gracefully. A program that never checks this receives SIGTERM."""
         return self._is_stopping()
 
     @property

@@ -41,7 +41,8 @@ def day(column: str) -> TimePart:
     Parameters
     ----------
     column : str
-        A timestamp or date column. For a topic without such a field, "timestamp" means the record's timestamp.
+        A timestamp or date column. "timestamp" refers to the record timestamp, unless the topic's values contain a
+        field with that name.
 
     Returns
     -------
@@ -63,7 +64,8 @@ def hour(column: str) -> TimePart:
     Parameters
     ----------
     column : str
-        A timestamp or date column. For a topic without such a field, "timestamp" means the record's timestamp.
+        A timestamp or date column. "timestamp" refers to the record timestamp, unless the topic's values contain a
+        field with that name.
 
     Returns
     -------
@@ -107,17 +109,16 @@ class Export(BaseJob[JobStatus]):
     format : {"parquet", "delta"}, default "parquet"
         The output format. Delta requires the `delta` extra.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
-        The fields of a topic's values. Required unless they have a schema in a registry: types are never
-        inferred.
+        The fields of a topic's values. Exports never infer types, so this is required unless the values use a schema
+        registry.
     partition_by : str, day, hour or a list of those, optional
         The columns for Hive-style partition directories, such as `day=2026-03-01`.
     key : str or list of str, optional
-        The columns that identify a row in Delta. Records are then upserts, and a tombstone or Debezium
-        delete event deletes its row. By default each record of a topic is appended, and tombstones are
-        skipped.
+        The columns that identify a row in Delta. With a key, records are upserted, and a tombstone or Debezium delete
+        event deletes its row. By default each record of a topic is appended, and tombstones are skipped.
     every : float, str or timedelta, default "1m"
-        The longest time that a change waits before it is written. About 128 MB of a topic's records start a
-        micro-batch sooner.
+        The longest time that a change waits before it is written. A topic export writes sooner if about 128 MB of
+        records accumulate.
     start : position, default "earliest"
         Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
     errors : {"raise", "reject"}, default "raise"
@@ -171,7 +172,7 @@ class Export(BaseJob[JobStatus]):
         value_format: ValueReading = "auto",
         storage_options: Mapping[str, object] | None = None,
     ) -> None:
-        """Check the arguments; sends no request."""
+        """Validate the arguments without sending a request."""
         needs("pyarrow.parquet", "an export", refuses_older=True)
         if format == "delta":
             needs("deltalake", 'format="delta"')
@@ -222,17 +223,17 @@ class Export(BaseJob[JobStatus]):
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop the export wherever it runs, and discard its checkpoint.
 
-        Without arguments, no record is written twice: a Delta export resumes at the offsets stored in its table, and a
-        Parquet export rejects a directory that still contains its files.
+        A reset without arguments never causes duplicates. A Delta export resumes at the offsets stored in its table,
+        and a Parquet export fails if the directory still contains its earlier files.
 
         Parameters
         ----------
         start : position, optional
-            Where the next run starts in the topic, whatever the target contains. Without `key`, records that were
-            already exported from there on are duplicated. Not supported for a view or captured table.
+            Where the next run starts in the topic, regardless of what the target contains. Unless the export has a
+            `key`, rereading exported records creates duplicates. Not supported for a view or captured table.
         clear : bool, default False
-            Also delete the export's own Parquet files, or all rows of the Delta table. The next run can then use other
-            column types and partitioning.
+            Also delete the export's own Parquet files, or all rows of the Delta table. The next run can then use
+            different column types and partitioning.
 
         Raises
         ------

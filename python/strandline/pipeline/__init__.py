@@ -94,13 +94,15 @@ def rows(
         The topic to read.
     time : str, default "timestamp"
         The event time column: a timestamp, date, ISO 8601 string or number. The default is the record timestamp. Use a
-        path such as "meta.at" for a nested field. Without a window, partitions are merged in this order.
+        path such as "meta.at" for a nested field. Without a window, rows from different partitions are merged in event
+        time order.
     unit : {"s", "ms", "us", "ns"}, optional
-        The unit of a numeric time since the epoch, which may be fractional. The default is milliseconds.
+        The unit of a numeric `time` column, counted from the Unix epoch. Values may be fractional. The default is
+        milliseconds.
     before : float, str or timedelta, default "0s"
-        A margin: each call also receives the rows from this long before its windows.
+        The lookback margin. With "5m", the query also receives rows from the five minutes before its windows.
     after : float, str or timedelta, default "0s"
-        A margin: each call also receives the rows from this long after its windows.
+        The lookahead margin. With "5m", the query also receives rows from the five minutes after its windows.
     partitions : list of int, optional
         The partitions to read. The default is all of them.
     columns : list of str, or dict of str to str, optional
@@ -108,12 +110,12 @@ def rows(
     key_format : str, default "binary"
         How to decode record keys, such as "text", "json", "int64" or "schema".
     value_format : str, optional
-        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
-        the first records and saved in the checkpoint.
+        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. The format is
+        detected from the first records and saved in the checkpoint.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. By default they are inferred.
     parse_dates : bool or list of str, default False
-        Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
+        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
     errors : {"raise", "null", "reject"}, default "raise"
         Whether a malformed record stops the pipeline, yields nulls, or goes to the topic `NAME-rejected`.
 
@@ -158,8 +160,8 @@ def table(
     topic : str or Topic
         The topic to read.
     key : str, default "key"
-        The key column. If the values have no such field, it contains the record key as text. The column `key` itself is
-        decoded with `key_format`.
+        The key column. If the record values have no field with this name, the column is filled with the record key as
+        text. The default column, `key`, is decoded with `key_format` instead.
     partitions : list of int, optional
         The partitions to read. The default is all of them.
     columns : list of str, or dict of str to str, optional
@@ -167,12 +169,12 @@ def table(
     key_format : str, default "binary"
         How to decode record keys, such as "text", "json", "int64" or "schema".
     value_format : str, optional
-        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. It is detected from
-        the first records and saved in the checkpoint.
+        How to decode values. The default is "schema" for Avro and Protobuf, and "json" otherwise. The format is
+        detected from the first records and saved in the checkpoint.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. Required for an empty topic, such as the pipeline's own output.
     parse_dates : bool or list of str, default False
-        Whether to parse ISO 8601 strings as dates and timestamps, or the fields to parse.
+        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
     errors : {"raise", "null"}, default "raise"
         Whether a malformed record stops the pipeline or yields nulls.
 
@@ -198,14 +200,16 @@ def table(
 
 
 def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> State:
-    """Define keyed state: a pipeline input into which the result with the same name is upserted.
+    """Define keyed state: a pipeline input that the query can both read and update.
 
-    The state is committed with each micro-batch to the compacted topic `NAME-state-INPUT`. `Pipeline.reset` clears it.
+    To upsert rows, return a result with the same name as the input. The state is committed with each micro-batch to the
+    compacted topic `NAME-state-INPUT`. `Pipeline.reset` clears it.
 
     Parameters
     ----------
     key : str or list of str
-        The columns that identify a row. If every `rows` input has them, a call receives only the keys in its batch.
+        The columns that identify a row. If every `rows` input contains these columns, the query receives only the state
+        for keys in the current batch.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass
         All columns, including the key.
     ttl : float, str or timedelta, optional
@@ -242,7 +246,7 @@ def sessions(gap: Duration, *, by: str | list[str], longest: Duration | None = N
     Parameters
     ----------
     gap : float, str or timedelta
-        The inactivity after which a session ends. A row at exactly that time starts the next session.
+        The period of inactivity that ends a session. A row exactly `gap` after the previous row starts a new session.
     by : str or list of str
         The columns that identify a session's key, across all `rows` inputs.
     longest : float, str or timedelta, optional
@@ -306,18 +310,18 @@ class Pipeline(BaseJob[PipelineStatus]):
     Parameters
     ----------
     client : Cluster, Client or None
-        The cluster with the topics. `apply` works with `None`.
+        The cluster that hosts the topics, or `None` if you only call `apply`.
     name : str
         The job name, also used as its transactional id and consumer group. A run resumes from the
         checkpoint in the topic `NAME-state`.
     query : str, dict of str to str, or callable
-        DuckDB SQL, a dict with one statement per output topic or state, or a function. The function has
-        one parameter per input, whose annotation selects polars, pandas or pyarrow, and returns a
-        DataFrame or a dict of DataFrames by topic. A parameter or table named `windows` receives
-        `window_start` and `window_end` for every window in the call, including empty ones.
+        DuckDB SQL, a dict with one statement per output topic or state, or a function. The function takes one parameter
+        per input, and returns a DataFrame or a dict of DataFrames keyed by topic. Use type annotations to choose
+        polars, pandas or pyarrow inputs. A parameter or table named `windows` receives `window_start` and `window_end`
+        for every window in the call, including empty ones.
     inputs : str, list, or dict of str to rows, table, state or DataFrame
-        The query's inputs. A topic name or `Topic` is shorthand for `rows`. Outside a dict, an input is
-        named after its topic. A DataFrame is passed in full to every call.
+        The query's inputs. A topic name or `Topic` is shorthand for `rows`. Unless you pass a dict, each input is named
+        after its topic. A DataFrame is passed in full to every call.
     output : str or Topic, optional
         The output topic, which is created if necessary.
     key : str, list of str, or dict, optional
@@ -325,25 +329,26 @@ class Pipeline(BaseJob[PipelineStatus]):
     keep_key : bool, default True
         Whether the key columns also appear in the value.
     tombstones : str or dict of str to str, optional
-        A boolean column; a row with `True` deletes its key. Use a dict to set it per result.
+        A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the column per
+        result.
     value_format : {"json", "json-schema", "avro", "protobuf"}, optional
         The output encoding. Without `output_schema`, the default is "json".
     output_schema : Schema or dict of str to Schema, optional
         The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
     window : float, str, timedelta or sessions, optional
-        The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, each call receives
-        the new rows.
+        The length of tumbling windows, such as "5m", "1mo" or "1y". Without a window, the query runs on each batch of
+        new rows.
     every : float, str or timedelta, optional
         The interval between hopping windows. The query receives a row once per window that contains it.
     zone : str or ZoneInfo, optional
-        The time zone for windows of days, weeks (from Monday) or months, such as "Europe/Berlin".
+        The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
     lateness : float, str or timedelta, default "0s"
         How far out of order the rows within a partition may be.
     idle : float, str, timedelta or None, default "30s"
         How long a partition without new records keeps windows open.
     start : position, default "earliest"
-        Where to start without a checkpoint. Earlier records are skipped, even if they arrive later. When
-        windows use record timestamps, a start time includes its whole window.
+        Where to start if there is no checkpoint. Records before this position are skipped, even if they arrive after
+        the run starts. When windows use record timestamps, a start time is rounded down to a window boundary.
     batch_rows : int, default 250000
         The maximum number of offsets per micro-batch.
     memory : int or str, default "2GiB"
@@ -374,7 +379,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         batch_rows: int = 250_000,
         memory: Size = 2 << 30,
     ) -> None:
-        """Check the arguments; sends no request."""
+        """Validate the arguments without sending a request."""
         needs("pyarrow", "a pipeline", refuses_older=True)
         from strandline.pipeline._query import Query, to_table
 
@@ -453,14 +458,16 @@ class Pipeline(BaseJob[PipelineStatus]):
         end : position, default "latest"
             The offset or time at which to stop, exclusive.
         frame : {"polars", "pandas", "pyarrow"}, optional
-            The result type. The default is the function's input type; for SQL, the first of these that is installed.
+            The result type. The default is the function's input type. SQL queries use the first listed library that is
+            installed.
         check : bool, default True
             Also run the query on smaller batches, and compare the results.
 
         Returns
         -------
         DataFrame, or dict of str to DataFrame
-            A dict if there are several results. Each state starts empty, and its final rows are a result.
+            The result, or a dict if there are several. Each `state` input starts empty, and its final rows are included
+            in the results.
 
         Raises
         ------
@@ -477,17 +484,19 @@ class Pipeline(BaseJob[PipelineStatus]):
         Parameters
         ----------
         frames : dict of str to DataFrame
-            One DataFrame per topic input, treated as a single partition. The input's `columns` and `schema` apply.
-            Record columns such as `timestamp` exist only if the DataFrame contains them.
+            One DataFrame per topic input, treated as a single partition. The input's `columns` and `schema` options
+            still apply. Record columns such as `timestamp` exist only if the DataFrame contains them.
         frame : {"polars", "pandas", "pyarrow"}, optional
-            The result type. The default is the function's input type; for SQL, the first of these that is installed.
+            The result type. The default is the function's input type. SQL queries use the first listed library that is
+            installed.
         check : bool, default True
             Also run the query on smaller batches, and compare the results.
 
         Returns
         -------
         DataFrame, or dict of str to DataFrame
-            A dict if there are several results. Each state starts empty, and its final rows are a result.
+            The result, or a dict if there are several. Each `state` input starts empty, and its final rows are included
+            in the results.
 
         Raises
         ------
@@ -520,7 +529,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         return results[output] if [*results] == [output] else results
 
     def run(self, until: Literal["latest", "end"] | None = None) -> PipelineStatus:
-        """Run the pipeline in the calling thread until Ctrl-C, taking over from any process that runs it.
+        """Run the pipeline in the calling thread until Ctrl-C, taking over from any process already running it.
 
         Parameters
         ----------
@@ -543,7 +552,8 @@ class Pipeline(BaseJob[PipelineStatus]):
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop the pipeline wherever it runs, discard its checkpoint, and clear its `state` inputs.
 
-        Existing output remains and may be written again. Warns if a pipeline could then count rows twice.
+        Existing output remains and may be written again. This method warns if the reset could cause this pipeline or a
+        downstream pipeline to count rows twice.
 
         Parameters
         ----------

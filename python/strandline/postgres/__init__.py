@@ -1,4 +1,4 @@
-"""PostgreSQL into topics, and topics into PostgreSQL, exactly once: the results of `Client.capture` and `Client.sink`.
+"""Exactly-once PostgreSQL connectors, created with `Client.capture` and `Client.sink`.
 
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
@@ -47,7 +47,7 @@ class Capture(BaseJob[PipelineStatus]):
     """A change data capture (CDC) job that streams PostgreSQL tables to topics as Debezium events, exactly once.
 
     Create one with `Cluster.capture` or `Client.capture`. Its replication slot retains WAL while the job is not
-    running, so call `delete` to retire it.
+    running, so call `delete` when you are finished with the capture.
 
     Parameters
     ----------
@@ -63,8 +63,8 @@ class Capture(BaseJob[PipelineStatus]):
         The tables, as `table` or `schema.table`. Each needs a primary key and `REPLICA IDENTITY FULL`.
         Use a dict to select columns.
     publication : str, optional
-        An existing publication with all changes to the tables. The capture never alters or drops it, and
-        the role then needs only REPLICATION and SELECT. By default, the capture creates its own.
+        An existing publication that covers all changes to the tables. The capture never alters or drops it, so the role
+        needs only REPLICATION and SELECT. By default, the capture creates its own publication.
     """
 
     _kind = "capture"
@@ -72,7 +72,7 @@ class Capture(BaseJob[PipelineStatus]):
     def __init__(
         self, client: Cluster | Client, name: str, url: str, *, tables: CapturedTables, publication: str | None = None
     ) -> None:
-        """Check the arguments; sends no request."""
+        """Validate the arguments without sending a request."""
         _check_libraries("a capture")
         given = tables if isinstance(tables, Mapping) else dict.fromkeys(_listed(tables))
         columns = {table: None if it is None else _listed(it) for table, it in given.items()}
@@ -103,7 +103,7 @@ class Capture(BaseJob[PipelineStatus]):
             drop_capture(self._client, listed, self._spec.url)
 
     def reset(self) -> None:
-        """Stop the capture wherever it runs, drop its slot and its own publication, and discard its checkpoint.
+        """Stop the capture wherever it runs, drop its slot and any publication it created, and discard its checkpoint.
 
         The topics remain. The next run takes a new snapshot and writes only the differences, including deletions, so
         there is no `start` or `clear` option.
@@ -135,12 +135,12 @@ class Sink(BaseJob[PipelineStatus]):
     table : str
         The target, as `table` or `schema.table`. The sink never creates or alters it.
     key : str or list of str, optional
-        The columns of a unique index. Records are then upserts, and a tombstone or Debezium delete event
+        The columns of a unique index. With a key, records are upserted, and a tombstone or Debezium delete event
         deletes its row. By default each record of a topic is inserted.
     columns : list of str, or dict of str to str, optional
-        The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other
-        fields are ignored, and other columns get their defaults. By default a field without a column stops
-        the sink.
+        The columns to write, or a mapping from column to source field: `{"user_id": "userId"}`. Other fields are
+        ignored, and other columns get their defaults. Without this option, the sink stops if a field has no matching
+        column.
     key_format : str, default "auto"
         The format of a topic's record keys. "auto" uses their registered schema, and otherwise reads text.
     value_format : {"auto", "json", "schema", "debezium"}, default "auto"
@@ -151,7 +151,8 @@ class Sink(BaseJob[PipelineStatus]):
     start : position, default "earliest"
         Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
     batch_rows : int, default 250000
-        The maximum number of a topic's offsets per transaction. A table's checkpoint is never split.
+        The maximum number of offsets to read per transaction. This limit does not apply to a view or captured table,
+        whose checkpoints are never split across transactions.
     """
 
     _kind = "sink"
@@ -172,7 +173,7 @@ class Sink(BaseJob[PipelineStatus]):
         start: Position = "earliest",
         batch_rows: int = 250_000,
     ) -> None:
-        """Check the arguments; sends no request."""
+        """Validate the arguments without sending a request."""
         if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
             advice = f"use export({name!r}, topic, {str(url)!r}) to write Parquet files or a Delta table there"
             raise ValueError(f"sink {name!r}: {url} is not a database URL: {advice}")
@@ -198,7 +199,7 @@ class Sink(BaseJob[PipelineStatus]):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The job's name."""
         return self._spec.name
 
     @property
@@ -222,8 +223,8 @@ class Sink(BaseJob[PipelineStatus]):
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop the sink wherever it runs, and discard its checkpoint.
 
-        Existing rows stay unless `clear` is set, so the sink of a topic without `key` inserts them again. The sink of a
-        view or captured table takes a new snapshot.
+        Existing rows remain unless `clear` is set, so a topic sink without a `key` inserts duplicates. If the source is
+        a view or captured table, the next run takes a new snapshot.
 
         Parameters
         ----------
@@ -231,8 +232,8 @@ class Sink(BaseJob[PipelineStatus]):
             Where the next run starts in the topic. Defaults to the sink's `start`. Not supported for a view or captured
             table.
         clear : bool, default False
-            Also delete rows. For a topic, this deletes **all** rows of the table. For a view or captured table, it
-            deletes only those that the sink has written.
+            Also delete rows from the target table. If the source is a topic, this deletes **all** rows. For a view or
+            captured table, it deletes only those that the sink has written.
 
         Raises
         ------

@@ -131,9 +131,9 @@ class Queue(_Base):
     loop body in `with job:`. If the body raises an exception, the job is released for redelivery.
     Multiple threads can iterate over the same queue, and Ctrl-C interrupts the wait for a job.
 
-    With the default implicit acknowledgement, the next iteration, `break` and `return` all accept the
-    current job, even if your code has not finished processing it. If the loop exits in any other way,
-    the job is released.
+    With the default implicit acknowledgement, the current job is accepted when the loop advances or
+    exits through `break` or `return`, even if your code has not finished processing the job. If the
+    loop exits in any other way, the job is released.
     """
 
     __slots__ = ()

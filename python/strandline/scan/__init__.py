@@ -141,7 +141,7 @@ class Scan:
         Raises
         ------
         ValueError
-            If the scan has a row limit or ends at a time, because resuming would skip records.
+            If the scan has a row limit or ends at a timestamp, because resuming would skip records.
         """
         if self._native.most is not None or self._native.end_time is not None:
             raise ValueError(
@@ -424,7 +424,7 @@ class Scan:
         """Count the records without decoding them.
 
         The count comes from batch headers. Batches are decompressed only if the scan starts or ends at a
-        time.
+        timestamp.
 
         Returns
         -------
@@ -558,7 +558,7 @@ class Scan:
         Raises
         ------
         ValueError
-            If the scan does not start at committed offsets, has a row limit, or ends at a time.
+            If the scan does not start at committed offsets, has a row limit, or ends at a timestamp.
         KafkaError
             If the group has active members.
 
@@ -713,7 +713,7 @@ class Preview(Scan):
     """A small scan that displays as a table, returned by `head` and `tail`.
 
     Displaying a preview requires pyarrow. Unless you specified formats, keys and values are displayed
-    using `"auto"`, which a footer points out.
+    using the `"auto"` format, and a footer notes this.
     """
 
     __slots__ = ()

@@ -213,8 +213,8 @@ class Clusters:
         spec : ClusterSpec
             Cluster configuration, which must include a `seed`.
         name : str, optional
-            Name that identifies the seed across worker processes. Defaults to the function's qualified
-            name, which is the same for all closures from one factory. A callable with no name runs once per
+            Name that identifies the seed across worker processes. Defaults to the function's qualified name,
+            which is the same for all closures from one factory. A seed callable without a name runs once per
             process.
 
         Returns

@@ -90,8 +90,8 @@ class ViewRun(Run[ViewStatus]):
 class View(BaseJob[ViewStatus]):
     """A materialized view: a query whose result is kept current in a compacted topic, with exactly-once writes.
 
-    Create it with `Cluster.view` or `Client.view`. After each refresh, `views.NAME` in `sql` equals the query's result
-    on the records read so far. A view stores only its result, so its query can change between runs.
+    Create it with `Cluster.view` or `Client.view`. After each refresh, reading `views.NAME` with `sql` returns the
+    query's result for all records read so far. A view stores only its result, so its query can change between runs.
 
     Parameters
     ----------
@@ -104,12 +104,14 @@ class View(BaseJob[ViewStatus]):
     key : str or list of str, optional
         The result columns that identify a row. Required unless the result has at most one row.
     by : str or list of str, optional
-        Key columns that split the query into independent groups, so that a refresh recomputes only the changed
-        groups. Most ``GROUP BY`` queries are incremental without it. An incorrect declaration stops the view.
+        Key columns that split the query into independent groups, so that a refresh recomputes only the changed groups.
+        Most ``GROUP BY`` queries are incremental without it. The view stops if it detects that the groups are not
+        independent.
     every : float, str or timedelta, optional
         Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
     start : position, optional
-        Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` ignores it.
+        Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` inputs ignore
+        this option.
     params : list or dict, optional
         Values for the query's `?` or `$name` placeholders.
     partitions : int or list of int, optional
@@ -126,10 +128,11 @@ class View(BaseJob[ViewStatus]):
         How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
         the reason in an extra column.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-        The format of the values in the result topic. To set the format of an input, pass a scan as a table.
+        The format of the values in the result topic. To set the format of an input, pass a scan in `**tables`.
     **tables : Scan, Topic or DataFrame
-        Additional tables, by their names in the query. A scan keeps its own start and read options, and follows
-        its topic past its end. A table may be named after a read option, as in ``errors=frame``.
+        Additional tables, which the query refers to by their keyword names. The view uses a scan's start position and
+        read options, but keeps reading past the scan's end. A table can have the same name as a read option, as in
+        ``errors=frame``.
 
     Examples
     --------
@@ -241,7 +244,7 @@ class View(BaseJob[ViewStatus]):
         return self._client.sql(f"FROM views.{quoted(self.name)}")
 
     def to_pandas(self) -> pandas.DataFrame:
-        """Read the last committed result, without refreshing it, into a pandas DataFrame.
+        """Read the last committed result into a pandas DataFrame, without refreshing the view.
 
         Returns
         -------
@@ -259,7 +262,7 @@ class View(BaseJob[ViewStatus]):
         return frame
 
     def to_polars(self) -> polars.DataFrame:
-        """Read the last committed result, without refreshing it, into a polars DataFrame.
+        """Read the last committed result into a polars DataFrame, without refreshing the view.
 
         Returns
         -------
@@ -277,9 +280,9 @@ class View(BaseJob[ViewStatus]):
         return frame
 
     def reset(self, *, clear: bool = False) -> None:
-        """Stop the view wherever it runs, and forget its input positions.
+        """Stop the view wherever it runs, and discard its input positions.
 
-        Every run recomputes the result from the view's `start`, so changing the query needs no reset.
+        Every run recomputes the result from the view's `start`, so you can change the query without a reset.
 
         Parameters
         ----------
@@ -289,7 +292,7 @@ class View(BaseJob[ViewStatus]):
         Raises
         ------
         JobError
-            If the name belongs to another kind of job, or to a topic that no view has written.
+            If the name belongs to another kind of job, or to a topic that no view has written to.
 
         Examples
         --------

@@ -15,7 +15,7 @@ class ViewStatus(JobStatus):
     mode : {"incremental", "full"} or None
         Whether a refresh can recompute only the changed groups. `None` until the view has a result.
     mode_reason : str or None
-        The groups of an incremental view, or what prevents incremental refreshes.
+        How an incremental view groups its rows, or why the view cannot be refreshed incrementally.
     incremental_refreshes : int
         The number of incremental refreshes in this run.
     full_refreshes : int
